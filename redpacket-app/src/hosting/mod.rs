@@ -63,8 +63,11 @@ impl Host {
                     continue;
                 }
                 let shards = self.voting_shards(&app, set);
+                // With one damaged replica it does not decline: the other may be the last intact one.
                 self.decline_leadership(set, shards.is_none());
-                if let Some(shards) = shards {
+                if let Some(shards) = shards
+                    && !shards.is_damaged()
+                {
                     served.insert(set);
                     tasks.push(serve(&app, shards, encode, stop.clone()));
                 } else {
@@ -111,7 +114,7 @@ impl Host {
     }
 
     /// Requests and workers follow the leaders, so a node with half a set must not lead. A move that
-    /// was interrupted leaves such a node.
+    /// was interrupted leaves such a node, and so does damage.
     fn give_up_leadership(&self, replica: &Arc<RaftNode>, set: SetId) {
         let (ledger, packets) = (set.ledger_shard(), set.packet_shard());
         let leads_ledger = self.ledgers.borrow().get(&ledger).is_some_and(RaftGroup::is_leader);
@@ -139,7 +142,7 @@ async fn stopped(stop: &mut watch::Receiver<bool>) {
     let _ = stop.wait_for(|stopped| *stopped).await;
 }
 
-/// Serves a set until one of its replicas is closed, or `stop`.
+/// Serves a set until one of its replicas is closed or damaged, or `stop`.
 async fn serve(
     app: &App,
     shards: SetShards,
@@ -153,6 +156,7 @@ async fn serve(
     tracing::info!(set = id.0, "serving the set");
     tokio::select! {
         () = set.shards.closed() => tracing::info!(set = id.0, "the set has left this node"),
+        () = set.shards.damaged() => tracing::warn!(set = id.0, "other nodes serve the damaged set"),
         () = stopped(&mut stop) => {}
     }
     drop(served);

@@ -47,6 +47,19 @@ impl SetShards {
             () = self.packets.raft.wait_closed() => {}
         }
     }
+
+    /// Whether one of the replicas waits for a repair.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.ledger.raft.is_damaged() || self.packets.raft.is_damaged()
+    }
+
+    /// Completes when [`Self::is_damaged`] has become true.
+    pub(crate) async fn damaged(&self) {
+        tokio::select! {
+            () = self.ledger.raft.wait_damaged() => {}
+            () = self.packets.raft.wait_damaged() => {}
+        }
+    }
 }
 
 /// Whether a shard has the packets of its set, and not the ledger.

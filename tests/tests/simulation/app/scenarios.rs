@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use redpacket_packets::SetId;
 use tercet_admin::placement::MembershipChange;
+use tercet_machine::ShardId;
 use tercet_proto::admin::v1::{PauseWritesRequest, TransferLeaderRequest};
 use tercet_replica::simulation::DiskFault;
 use tokio::time::sleep;
@@ -113,4 +114,17 @@ fn no_share_is_said_to_have_arrived_while_its_ledger_stalls() {
         sleep(Duration::from_secs(4)).await;
     };
     assert_holds(1, |seed| run_plan(Plan::quiet(seed), || (), stall_ledger));
+}
+
+#[test]
+fn a_leader_with_damaged_rows_passes_its_calls_on_until_it_is_repaired() {
+    for shard in [1, 2] {
+        let damage_leader = async move |cluster: &Cluster| {
+            sleep(Duration::from_secs(2)).await;
+            let (node, _) = cluster.status().await.leader(shard).expect("a leader");
+            cluster.inject(Fault::Disk { node, fault: DiskFault::DamagedRows(ShardId(shard)) });
+        };
+        let report = run_plan(Plan::quiet(1), || (), damage_leader);
+        assert!(report.violations.is_empty(), "{report}");
+    }
 }

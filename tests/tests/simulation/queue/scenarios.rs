@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tercet_machine::ShardId;
 use tercet_replica::simulation::DiskFault;
 use tercet_runtime::simulation::LinkEffect;
 use tokio::time::sleep;
@@ -290,4 +291,17 @@ fn transactions_outlast_faults_and_migrations() {
         let features = vec![Feature::Transactions, Feature::Migrations];
         run_plan(Plan { features, hogs: Vec::new(), ..Plan::random(seed) }, || (), inject_faults)
     });
+}
+
+#[test]
+fn a_leader_with_damaged_rows_passes_its_calls_on_until_it_is_repaired() {
+    for shard in [1, 2] {
+        let damage_leader = async move |cluster: &Cluster| {
+            sleep(Duration::from_secs(2)).await;
+            let (node, _) = cluster.status().await.leader(shard).expect("a leader");
+            cluster.inject(Fault::Disk { node, fault: DiskFault::DamagedRows(ShardId(shard)) });
+        };
+        let report = run_plan(Plan::quiet(1, Feature::Fifo), || (), damage_leader);
+        assert!(report.violations.is_empty(), "{report}");
+    }
 }
