@@ -59,6 +59,40 @@ fn kills_and_pauses_lose_no_message_and_all_nodes_recover() {
     cluster.wait_until_healthy();
 }
 
+/// The nodes have file systems of their own until this is dropped.
+pub(super) struct Volumes<'a>(&'a LocalCluster);
+
+impl<'a> Volumes<'a> {
+    /// Reports a skip and returns `None` if this machine cannot mount them.
+    pub(super) fn mount(cluster: &'a LocalCluster, nodes: &str) -> Option<Self> {
+        let volumes = Self(cluster);
+        let mounted = run_script(cluster, "disk", &["mount", nodes, "--mb", "512"]);
+        if mounted.status.code() == Some(CANNOT_INJECT) {
+            report_skip(String::from_utf8_lossy(&mounted.stderr).trim());
+            return None;
+        }
+        assert!(mounted.status.success(), "{mounted:?}");
+        Some(volumes)
+    }
+}
+
+impl Drop for Volumes<'_> {
+    fn drop(&mut self) {
+        run_script(self.0, "disk", &["unmount", "all"]);
+    }
+}
+
+#[test]
+fn power_failures_of_all_nodes_lose_no_message() {
+    let cluster = LocalCluster::start();
+    let Some(_volumes) = Volumes::mount(&cluster, "all") else { return };
+    let load = CheckedLoad::start(&cluster);
+
+    let output = run_script(&cluster, "disk", &["repeat", "--target", "all", "--times", "3"]);
+    assert!(output.status.success(), "{output:?}");
+    load.stop_and_check();
+}
+
 #[test]
 fn pause_ends_when_its_script_is_killed() {
     let cluster = LocalCluster::start();

@@ -4,30 +4,31 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tercet_client::{Client, Error, NewMessage, QueueAttributes, Receive};
+use tercet_tests::local::{LocalCluster, output_text};
 use tercet_tests::single_node::SingleNode;
 
+use super::chaos_scripts::Volumes;
 use super::storage::{create_fan_out, publish};
 use crate::topics::receive_at_least;
 
 const VOLUME_MIB: u32 = 512;
 const BODY_BYTES: usize = 60 * 1024;
 const MESSAGES_PER_CALL: usize = 16;
-const ATTEMPTS: u32 = 5;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Sends one batch. Returns false if the disk is nearly full.
 async fn send(client: &Client, queue: &str) -> bool {
     let message = NewMessage { body: Bytes::from(vec![7; BODY_BYTES]), ..NewMessage::default() };
-    for _ in 0..ATTEMPTS {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
         match client.send(queue, vec![message.clone(); MESSAGES_PER_CALL]).await {
             Ok(_) => return true,
             Err(Error::NotApplied { reason }) if reason.contains("disk") => return false,
-            // The client repeats a refused send, and its timeout can end during a repeat.
-            Err(Error::Unknown { .. }) => {}
+            // On a busy machine, one attempt can outlast the timeout.
+            Err(Error::Unknown { .. }) if Instant::now() < deadline => {}
             Err(error) => panic!("{error}"),
         }
     }
-    panic!("{ATTEMPTS} sends have no answer");
 }
 
 /// Sends to the queues in turn until the disk is nearly full. Returns the messages of the first.
@@ -40,6 +41,17 @@ async fn fill(client: &Client, queues: &[&str]) -> usize {
     // A send with an unknown outcome may have been stored, too.
     let queue = client.get_queue(queues[0]).await.expect("read the queue");
     usize::try_from(queue.counters.unwrap_or_default().visible).expect("the count is small")
+}
+
+/// Sends and deletes this many batches.
+async fn pass_through(client: &Client, batches: usize) {
+    client.create_queue("passing", QueueAttributes::default()).await.expect("create the queue");
+    for _ in 0..batches {
+        assert!(send(client, "passing").await, "the disk is full");
+        let messages = receive_at_least(client, "passing", MESSAGES_PER_CALL).await;
+        let receipts: Vec<_> = messages.iter().map(|message| &message.receipt).collect();
+        client.ack("passing", &receipts).await.expect("ack");
+    }
 }
 
 /// Waits, without a write, until this much of the volume is free.
@@ -76,7 +88,7 @@ async fn a_full_volume_is_backed_up_and_frees_itself_when_messages_are_deleted()
     // The backlog is larger than the free space.
     let backup = node.path().join("backup").display().to_string();
     let output = node.run(&["backup", "create", &backup], None);
-    assert!(output.status.success(), "{}", tercet_tests::local::output_text(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
 
     // The remaining bodies are spread over the whole log, so they move into the row store.
     client.purge_queue("purged").await.expect("purge");
@@ -118,15 +130,34 @@ async fn neither_a_topics_backlog_nor_small_messages_keep_the_space_of_what_pass
         client.send(&queues[0], vec![small.clone(); 100]).await.expect("send");
     }
 
-    client.create_queue("passing", QueueAttributes::default()).await.expect("create the queue");
-    for _ in 0..400 {
-        assert!(send(&client, "passing").await, "the disk is full");
-        let messages = receive_at_least(&client, "passing", MESSAGES_PER_CALL).await;
-        let receipts: Vec<_> = messages.iter().map(|message| &message.receipt).collect();
-        client.ack("passing", &receipts).await.expect("ack");
-    }
-
+    pass_through(&client, 400).await;
     wait_for_free_mib(&node, 360).await;
     let messages = receive_at_least(&client, &queues[39], 50).await;
     assert!(messages.iter().all(|message| message.body == [7; 50_000][..]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_disk_is_half_full_catches_up() {
+    const BATCHES: usize = 240;
+    let cluster = LocalCluster::empty();
+    cluster.run_ok(&["dev", "up", "--queue-shards", "1"]);
+    let Some(_volumes) = Volumes::mount(&cluster, "all") else { return };
+    let client = cluster.client().await;
+    client.create_queue("kept", QueueAttributes::default()).await.expect("create the queue");
+    for _ in 0..BATCHES {
+        assert!(send(&client, "kept").await, "the disk is full");
+    }
+
+    cluster.wait_until_healthy();
+    cluster.run_ok(&["dev", "kill", "3"]);
+    pass_through(&client, 200).await;
+    // The command may give up before the node is ready.
+    let _ = cluster.run(&["dev", "start", "3"]);
+    cluster.run_ok(&["node", "check-stop", "1", "--wait", "3m"]);
+    let log = std::fs::read_to_string(cluster.path().join("3.log")).expect("read the log");
+    assert!(log.contains("deleted the old rows"), "{log}");
+
+    cluster.run_ok(&["shard", "transfer-leader", "1", "--to", "3"]);
+    let messages = receive_at_least(&client, "kept", BATCHES * MESSAGES_PER_CALL).await;
+    assert!(messages.iter().all(|message| message.body == [7; BODY_BYTES][..]));
 }

@@ -1,5 +1,6 @@
 //! What real nodes store and send: a published body once, damage never, and a backup through an outage.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -7,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use tercet_backup::{Backup, BackupKeys, BackupShard};
 use tercet_client::{
     Client, ContentFormat, FilterKind, NewMessage, NewPublication, QueueAttributes, TopicAttributes,
 };
@@ -73,6 +75,10 @@ async fn a_published_body_travels_once_to_the_other_shard_and_is_once_in_its_bac
     eprintln!("a publish adds {written} bytes to the log");
     assert!(written < 80_000);
 
+    let sizes = cluster.run_json(&["queue", "list", "--size"]);
+    let bytes = sizes[99]["stored_bytes"].as_u64().expect("a size");
+    assert!((16_384..17_000).contains(&bytes), "{bytes}");
+
     publish(&client, 9, BODY_BYTES).await;
     for queue in &queues {
         let messages = receive_at_least(&client, queue, 10).await;
@@ -86,13 +92,17 @@ async fn a_published_body_travels_once_to_the_other_shard_and_is_once_in_its_bac
 /// Flips a bit in each table file of the shards in a data directory.
 fn damage_tables(data: &Path) {
     for shard in fs::read_dir(data).expect("the data directory").flatten() {
-        let files = fs::read_dir(shard.path().join("rows-0")).into_iter().flatten().flatten();
-        for path in files.map(|file| file.path()) {
-            if path.extension().is_some_and(|extension| extension == "sst") {
-                let byte = fs::read(&path).expect("read")[10];
-                let file = fs::File::options().write(true).open(path).expect("open");
-                file.write_all_at(&[byte ^ 1], 10).expect("write");
-            }
+        damage_tables_in(&shard.path().join("rows-0"));
+    }
+}
+
+fn damage_tables_in(database: &Path) {
+    let files = fs::read_dir(database).into_iter().flatten().flatten();
+    for path in files.map(|file| file.path()) {
+        if path.extension().is_some_and(|extension| extension == "sst") {
+            let byte = fs::read(&path).expect("read")[10];
+            let file = fs::File::options().write(true).open(path).expect("open");
+            file.write_all_at(&[byte ^ 1], 10).expect("write");
         }
     }
 }
@@ -133,6 +143,70 @@ async fn damaged_rows_of_both_servers_are_repaired_and_reach_no_backup() {
     cluster.wait_until_healthy();
     receive_at_least(&client, "q", 100).await;
     cluster.run_ok(&["audit"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_does_not_read_again_what_it_had_loaded_before_it_failed() {
+    let source = LocalCluster::empty();
+    source.run_ok(&["dev", "up", "--nodes", "1", "--queue-shards", "1"]);
+    source.run_ok(&["queue", "create", "q"]);
+    source.run_ok(&["queue", "send", "q", &"kept".repeat(500)]);
+    let folder = temp_dir();
+    let target = folder.path().to_str().expect("UTF-8");
+    source.run_ok(&["backup", "create", target]);
+
+    let keys = BackupKeys::read(None).expect("the key of local clusters");
+    let backup = Backup::open(&target.parse().expect("a name"), &keys).await.expect("open");
+    let last = backup.shards.last().and_then(|shard| shard.chunks().last()).expect("a chunk");
+    let last = folder.path().join(last.path());
+    let bytes = fs::read(&last).expect("read");
+
+    let restored = LocalCluster::empty();
+    let up = ["dev", "up", "--nodes", "1", &format!("--queue-flag=--restore={target}@1")];
+    fs::remove_file(&last).expect("remove");
+    assert!(!restored.run(&up).status.success());
+
+    for chunk in backup.shards.iter().flat_map(BackupShard::chunks) {
+        fs::write(folder.path().join(chunk.path()), "").expect("write");
+    }
+    fs::write(last, bytes).expect("write");
+    restored.run_ok(&up);
+    assert!(restored.run_ok(&["queue", "receive", "q"]).contains("kept"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rust_client_moves_on_from_a_leader_that_finds_its_rows_damaged() {
+    const COUNT: usize = 4_000;
+    let cluster = LocalCluster::empty();
+    cluster.run_ok(&["dev", "up", "--queue-shards", "1"]);
+    let client = cluster.client().await;
+    let attributes = QueueAttributes { lease_s: Some(3), ..QueueAttributes::default() };
+    client.create_queue("q", attributes).await.expect("create the queue");
+    let mut missing = BTreeSet::new();
+    while missing.len() < COUNT {
+        let message = NewMessage { body: "a small body".into(), ..NewMessage::default() };
+        missing.extend(client.send("q", vec![message; 100]).await.expect("send").ids);
+    }
+
+    // A stop writes the table files, and the cache of the next process is empty.
+    cluster.run_ok(&["dev", "kill", "2", "--signal", "15"]);
+    cluster.run_ok(&["dev", "start", "2"]);
+    cluster.run_ok(&["shard", "transfer-leader", "1", "--to", "2"]);
+    let rows = cluster.path().join("2/shard-1/rows-0");
+    damage_tables_in(&rows);
+
+    let deadline = Instant::now() + TIMEOUT;
+    while !missing.is_empty() {
+        assert!(Instant::now() < deadline, "{} messages have not come", missing.len());
+        let messages = receive_at_least(&client, "q", 1).await;
+        let receipts: Vec<_> = messages.iter().map(|message| &message.receipt).collect();
+        client.ack("q", &receipts).await.expect("ack");
+        for message in &messages {
+            assert_eq!(message.body, "a small body");
+            missing.remove(&message.id);
+        }
+    }
+    wait_until("the rows are replaced", || !rows.exists());
 }
 
 /// A proxy in front of a bucket, which can refuse the requests for chunks.
