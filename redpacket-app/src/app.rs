@@ -141,8 +141,8 @@ impl App {
     pub(crate) fn not_ready_reasons(&self) -> Vec<String> {
         let mut reasons = self.replica.not_ready_reasons();
         let mut voting = self.replica.status();
-        voting.retain(|status| status.voters.contains(&self.replica.node()));
-        // During a move a node has half of a set. It passes the requests for that set on.
+        voting.retain(|status| !status.is_damaged && status.voters.contains(&self.replica.node()));
+        // During a move or a repair a node has half of a set. It passes the requests for that set on.
         let own = self.sets.ids().filter(|set| {
             voting.iter().filter(|status| SetId::of_shard(status.shard) == Some(*set)).count()
                 == SHARDS_PER_SET as usize

@@ -100,6 +100,7 @@ impl Host {
             ledger: Arc::new(Shard::new(ledger, app.replica.recent_fsyncs())),
             packets: Arc::new(Shard::new(packets, app.replica.recent_fsyncs())),
             sets: Arc::clone(&app.sets),
+            is_given_up: watch::Sender::new(false),
         })
     }
 
@@ -156,7 +157,10 @@ async fn serve(
     tracing::info!(set = id.0, "serving the set");
     tokio::select! {
         () = set.shards.closed() => tracing::info!(set = id.0, "the set has left this node"),
-        () = set.shards.damaged() => tracing::warn!(set = id.0, "other nodes serve the damaged set"),
+        () = set.shards.damaged() => {
+            tracing::warn!(set = id.0, "other nodes serve the damaged set");
+            set.shards.is_given_up.send_replace(true);
+        }
         () = stopped(&mut stop) => {}
     }
     drop(served);

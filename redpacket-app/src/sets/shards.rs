@@ -5,6 +5,7 @@ use std::sync::Arc;
 use redpacket_ledger::{AccountId, LedgerMachine};
 use redpacket_packets::{PacketsMachine, SetId};
 use tercet_machine::ShardId;
+use tokio::sync::watch;
 
 use super::{SetCall, Sets};
 use crate::failure::Failure;
@@ -21,6 +22,8 @@ pub(crate) struct SetShards {
     pub(crate) ledger: Arc<LedgerShard>,
     pub(crate) packets: Arc<PacketShard>,
     pub(crate) sets: Arc<Sets>,
+    /// Becomes true when this node stops serving the set because of damage. A repaired set gets new services.
+    pub(crate) is_given_up: watch::Sender<bool>,
 }
 
 impl SetShards {
@@ -40,9 +43,12 @@ impl SetShards {
             || self.packets.raft.is_restored()
     }
 
-    /// Completes when one of the replicas is closed, as after the set has moved to other nodes.
+    /// Completes when one of the replicas is closed, as after the set has moved to other nodes, or
+    /// when the set is given up.
     pub(crate) async fn closed(&self) {
+        let mut is_given_up = self.is_given_up.subscribe();
         tokio::select! {
+            _ = is_given_up.wait_for(|is_given_up| *is_given_up) => {}
             () = self.ledger.raft.wait_closed() => {}
             () = self.packets.raft.wait_closed() => {}
         }

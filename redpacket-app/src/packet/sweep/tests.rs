@@ -53,7 +53,13 @@ async fn start(data: &TempDir) -> Arc<SetShards> {
     let ledger = open(&node, SET.ledger_shard()).await;
     let packets = open(&node, SET.packet_shard()).await;
     let directory = open(&node, ShardId::DIRECTORY).await;
-    Arc::new(SetShards { id: SET, ledger, packets, sets: Arc::new(Sets::new(node, directory)) })
+    Arc::new(SetShards {
+        id: SET,
+        ledger,
+        packets,
+        sets: Arc::new(Sets::new(node, directory)),
+        is_given_up: Default::default(),
+    })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
