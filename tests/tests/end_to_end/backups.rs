@@ -91,6 +91,8 @@ fn backups_of_both_servers_go_on_when_the_node_that_takes_them_dies() {
     assert!(refused.contains("--backup-key"), "{refused}");
 
     let wrong_key = other.path().join("wrong.key").display().to_string();
+    // The copy has the permissions that a key file needs.
+    std::fs::copy(&key, &wrong_key).expect("copy the key");
     std::fs::write(&wrong_key, "0123456789abcdef".repeat(4)).expect("write the key");
     let verified = cluster.run(&["backup", "verify", target, "--cluster-key", &wrong_key]);
     assert_eq!(verified.status.code(), Some(1), "{verified:?}");

@@ -29,8 +29,11 @@ pub(crate) fn publication(body: &str, tags: &[&str]) -> NewPublication {
 pub(crate) async fn receive_at_least(client: &Client, queue: &str, count: usize) -> Vec<Message> {
     let mut received = Vec::new();
     while received.len() < count {
-        let options =
-            Receive { max_messages: count, wait: Duration::from_secs(30), ..Receive::default() };
+        let options = Receive {
+            max_messages: count.min(128),
+            wait: Duration::from_secs(30),
+            ..Receive::default()
+        };
         let messages = client.receive(queue, options).await.expect("receive");
         assert!(!messages.is_empty(), "{queue}: expected {count} messages, got {}", received.len());
         received.extend(messages);

@@ -133,6 +133,11 @@ async fn partitioned_leader_steps_down_and_is_replaced() {
     let started = Instant::now();
     let at_old_leader = cluster.propose(leader, RequestId::NONE, &write(1, 1), CALL_TIMEOUT).await;
     assert!(matches!(at_old_leader, Err(ProposeError::Unknown(_))), "{at_old_leader:?}");
+
+    // A write that still goes to the old leader has an unknown outcome too.
+    let replica = cluster.shard(follower).expect("the node is running");
+    crate::loopback::wait_for("a new leader", || replica.leader().filter(|it| it.node != leader))
+        .await;
     cluster
         .propose(follower, RequestId::NONE, &write(1, 2), CALL_TIMEOUT)
         .await

@@ -92,17 +92,17 @@ async fn a_published_body_travels_once_to_the_other_shard_and_is_once_in_its_bac
 /// Flips a bit in each table file of the shards in a data directory.
 fn damage_tables(data: &Path) {
     for shard in fs::read_dir(data).expect("the data directory").flatten() {
-        damage_tables_in(&shard.path().join("rows-0"));
+        flip_bits(&shard.path().join("rows-0"), "sst", 10);
     }
 }
 
-fn damage_tables_in(database: &Path) {
+fn flip_bits(database: &Path, kind: &str, offset: usize) {
     let files = fs::read_dir(database).into_iter().flatten().flatten();
     for path in files.map(|file| file.path()) {
-        if path.extension().is_some_and(|extension| extension == "sst") {
-            let byte = fs::read(&path).expect("read")[10];
+        if path.extension().is_some_and(|extension| extension == kind) {
+            let byte = fs::read(&path).expect("read")[offset];
             let file = fs::File::options().write(true).open(path).expect("open");
-            file.write_all_at(&[byte ^ 1], 10).expect("write");
+            file.write_all_at(&[byte ^ 1], offset as u64).expect("write");
         }
     }
 }
@@ -176,33 +176,48 @@ async fn a_restore_does_not_read_again_what_it_had_loaded_before_it_failed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rust_client_moves_on_from_a_leader_that_finds_its_rows_damaged() {
-    const COUNT: usize = 4_000;
-    let cluster = LocalCluster::empty();
-    cluster.run_ok(&["dev", "up", "--queue-shards", "1"]);
-    let client = cluster.client().await;
+    const COUNT: usize = 1_000;
+    let source = LocalCluster::empty();
+    source.run_ok(&["dev", "up", "--nodes", "1", "--queue-shards", "1"]);
+    let client = source.client().await;
     let attributes = QueueAttributes { lease_s: Some(3), ..QueueAttributes::default() };
     client.create_queue("q", attributes).await.expect("create the queue");
     let mut missing = BTreeSet::new();
     while missing.len() < COUNT {
-        let message = NewMessage { body: "a small body".into(), ..NewMessage::default() };
+        let message = NewMessage { body: vec![7; 2000].into(), ..NewMessage::default() };
         missing.extend(client.send("q", vec![message; 100]).await.expect("send").ids);
     }
 
-    // A stop writes the table files, and the cache of the next process is empty.
-    cluster.run_ok(&["dev", "kill", "2", "--signal", "15"]);
-    cluster.run_ok(&["dev", "start", "2"]);
+    // After a restore the bodies are in blob files, and in no cache.
+    let folder = temp_dir();
+    let target = folder.path().to_str().expect("UTF-8");
+    source.run_ok(&["backup", "create", target]);
+    let cluster = LocalCluster::empty();
+    cluster.run_ok_with_env(&["dev", "up"], &[("TERCET_RESTORE", target)]);
+    let client = cluster.client().await;
+
     cluster.run_ok(&["shard", "transfer-leader", "1", "--to", "2"]);
-    let rows = cluster.path().join("2/shard-1/rows-0");
-    damage_tables_in(&rows);
+    let rows = cluster.path().join("2/shard-1/rows-1");
+    assert!(rows.exists());
+    flip_bits(&rows, "blob", 500_000);
 
     let deadline = Instant::now() + TIMEOUT;
     while !missing.is_empty() {
         assert!(Instant::now() < deadline, "{} messages have not come", missing.len());
-        let messages = receive_at_least(&client, "q", 1).await;
+        let options = tercet_client::Receive {
+            max_messages: 100,
+            wait: Duration::from_secs(20),
+            ..Default::default()
+        };
+        let messages = client.receive("q", options).await.expect("receive");
+        if messages.is_empty() {
+            continue;
+        }
+
         let receipts: Vec<_> = messages.iter().map(|message| &message.receipt).collect();
         client.ack("q", &receipts).await.expect("ack");
         for message in &messages {
-            assert_eq!(message.body, "a small body");
+            assert_eq!(message.body, vec![7; 2000]);
             missing.remove(&message.id);
         }
     }

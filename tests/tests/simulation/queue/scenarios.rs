@@ -301,7 +301,9 @@ fn a_leader_with_damaged_rows_passes_its_calls_on_until_it_is_repaired() {
             let (node, _) = cluster.status().await.leader(shard).expect("a leader");
             cluster.inject(Fault::Disk { node, fault: DiskFault::DamagedRows(ShardId(shard)) });
         };
-        let report = run_plan(Plan::quiet(1, Feature::Fifo), || (), damage_leader);
+        let mut plan = Plan::quiet(1, Feature::Fifo);
+        plan.cluster.units = 2;
+        let report = run_plan(plan, || (), damage_leader);
         assert!(report.violations.is_empty(), "{report}");
     }
 }

@@ -169,7 +169,11 @@ fn check_recovery(
 }
 
 /// Returns the syncs that were called.
-fn check_script(script: &Script, skipped_sync: Option<SyncSite>) -> io::Result<BTreeSet<SyncSite>> {
+fn check_script(
+    script: &Script,
+    skipped_sync: Option<SyncSite>,
+    seed: u64,
+) -> io::Result<BTreeSet<SyncSite>> {
     // Unsynced zeros or copies would make the fsync of a later job slow.
     let files = SimulatedFiles::without_sync(skipped_sync);
     let mut writer = open(&files)?;
@@ -180,7 +184,7 @@ fn check_script(script: &Script, skipped_sync: Option<SyncSite>) -> io::Result<B
         }
     }
 
-    let mut rng = StdRng::seed_from_u64(0);
+    let mut rng = StdRng::seed_from_u64(seed);
     let mut sites = BTreeSet::new();
     for steps in 0.. {
         let files = SimulatedFiles::without_sync(skipped_sync);
@@ -198,18 +202,20 @@ fn check_script(script: &Script, skipped_sync: Option<SyncSite>) -> io::Result<B
 fn a_crash_at_any_step_keeps_what_was_acknowledged() {
     let from_env = std::env::var("TERCET_SEED").ok().and_then(|text| text.parse().ok());
     let seed = from_env.unwrap_or_else(rand::random);
-    check_script(&random_script(seed), None).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    check_script(&random_script(seed), None, seed)
+        .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
 }
 
 #[test]
 fn no_sync_of_the_log_can_be_left_out() {
     let script = script_with_garbage_collection();
-    let sites = check_script(&script, None).expect("the log is right with all its syncs");
+    let sites = check_script(&script, None, 0).expect("the log is right with all its syncs");
     assert_eq!(sites.len(), 12, "the script must reach each sync: {sites:#?}");
 
     for site in sites {
+        // Some matter at only one step, and only if the disk reorders two changes.
         assert!(
-            check_script(&script, Some(site)).is_err(),
+            (0..20).any(|seed| check_script(&script, Some(site), seed).is_err()),
             "nothing fails without the sync at {site}"
         );
     }
