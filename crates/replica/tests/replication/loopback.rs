@@ -58,6 +58,13 @@ impl NodeRuntime {
         Self(Some(runtime.expect("a runtime starts")))
     }
 
+    /// Waits until all tasks are dropped. The last one closes the log, whose writer may still delete segments.
+    async fn end(mut self) {
+        let runtime = self.0.take().expect("the runtime exists until the drop");
+        let ended = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(DEADLINE));
+        ended.await.expect("the runtime ends");
+    }
+
     fn handle(&self) -> Handle {
         self.0
             .as_ref()
@@ -329,7 +336,7 @@ impl LoopbackCluster {
             .await
             .expect("the server stops in time")
             .expect("the server does not panic");
-        drop(runtime);
+        runtime.end().await;
     }
 
     /// Waits until a stopped node has finished with its files.
