@@ -10,9 +10,9 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use tercet_machine::{BodyRef, ShardId};
-use tercet_replica::{ScrubSchedule, Volume, read_file};
+use tercet_replica::{ProposeError, ScrubSchedule, Volume, read_file};
 
-use crate::loopback::{LoopbackCluster, body, wait_for, write};
+use crate::loopback::{DEADLINE, LoopbackCluster, body, wait_for, write};
 use crate::register::Command;
 use crate::scrub::wait_for_full_pass;
 
@@ -218,7 +218,17 @@ async fn the_scrub_leads_to_a_repair_wherever_a_bit_flips() {
     let mut rng = StdRng::seed_from_u64(0);
     for number in BODIES + 1..=BODIES + rounds {
         let command = Command::Write { client: 5, number, body: body(number) };
-        cluster.propose(SHARD, &command).await.expect("the proposal is applied");
+        // After a restart the leader may change, which leaves the outcome unknown.
+        while let Err(error) = cluster.propose(SHARD, &command).await {
+            assert!(matches!(error, ProposeError::Unknown(_)), "{error}");
+            let total = cluster
+                .shard(1, SHARD)
+                .read_via_leader(DEADLINE, |view| view.machine.total())
+                .await;
+            if total.expect("there is a leader") == number {
+                break;
+            }
+        }
         cluster.converge(SHARD).await;
 
         let node = rng.random_range(1..=3);
