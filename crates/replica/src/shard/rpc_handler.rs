@@ -334,6 +334,7 @@ impl<M: Machine> RpcHandler<M> {
     }
 
     fn hello(&self, node: u64) -> Hello {
+        let applied = *self.shard.0.state.applied_index.borrow();
         let metrics = self.shard.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
@@ -348,7 +349,7 @@ impl<M: Machine> RpcHandler<M> {
             acknowledged: matched.and_then(|id| id.as_ref().map(|id| id.index)),
             max_feature_level: self.shard.0.state.metadata.level.supported(),
             cluster_id: self.shard.0.state.metadata.cluster_guard.own(),
-            applied: *self.shard.0.state.applied_index.borrow(),
+            applied,
             zone: self.shard.0.state.metadata.zone.to_string(),
             is_damaged: self.shard.is_damaged(),
         }

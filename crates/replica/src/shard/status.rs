@@ -251,6 +251,10 @@ impl<M: Machine> RaftGroup<M> {
         let leader = reported_leader.or(metrics.current_leader);
         let replication = metrics.replication.iter().flatten();
         let lagging = replication.filter(|(_, matched)| self.0.health.is_behind(index(matched)));
+
+        // Not taken from Raft's metrics, which count the entries after a halt as applied. The borrow
+        // must end here: a second one would deadlock with the apply loop.
+        let applied = *self.0.state.applied_index.borrow();
         let status = ShardStatus {
             lagging: lagging.map(|(node, _)| *node).collect(),
             is_held: self.0.state.is_held(),
@@ -268,8 +272,7 @@ impl<M: Machine> RaftGroup<M> {
             last: metrics.last_log_index.unwrap_or(0),
             last_term: self.0.log.state().last.map_or(0, |id| id.leader_id.term),
             committed: index(&metrics.local_committed),
-            // Not taken from Raft's metrics, which count the entries after a halt as applied.
-            applied: *self.0.state.applied_index.borrow(),
+            applied,
             snapshot: index(&metrics.snapshot),
             purged: index(&metrics.purged),
             leader: leader.filter(|_| !is_non_member),
