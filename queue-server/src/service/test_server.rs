@@ -62,11 +62,14 @@ fn time_to_next_work_ms(
 async fn finish_due_work(service: &QueueService) {
     for shard in service.node().shards() {
         loop {
+            // A push that ends after the tick leaves work, which would hide the time of its retry.
+            let had_pushes = shard.with_machine(QueueMachine::has_pushes) == Ok(true);
             let has_ticked = shard.catch_up_with_clock().await;
             if run_due_schedules(service, &shard).await {
                 continue;
             }
-            if has_ticked && shard.with_machine(QueueMachine::has_pushes) != Ok(true) {
+            if has_ticked && !had_pushes && shard.with_machine(QueueMachine::has_pushes) != Ok(true)
+            {
                 break;
             }
             sleep(POLL_INTERVAL).await;
