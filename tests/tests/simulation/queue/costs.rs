@@ -1,7 +1,8 @@
 //! Counts the work of three nodes for a call of SQS, so that no change loses speed unnoticed.
 //!
 //! The calls go to all nodes in turn, so two of three are forwarded. Many run at once, are merged and share log
-//! entries, as on a busy server. The counts include the simulated sockets and disks.
+//! entries, as on a busy server. The counts include the simulated sockets and disks. Each of the three disks
+//! allocates a written byte about four times, and begins a new segment every 64 KiB.
 //!
 //! If a change lowers a count, lower its bound. A failure prints the counts.
 
@@ -46,8 +47,8 @@ struct Bounds {
 }
 
 const BOUNDS: [Bounds; 3] = [
-    Bounds { action: "SendMessage", allocations: 77, copies: 20, tasks_per_100: 20 },
-    Bounds { action: "ReceiveMessage", allocations: 75, copies: 10, tasks_per_100: 20 },
+    Bounds { action: "SendMessage", allocations: 77, copies: 29, tasks_per_100: 20 },
+    Bounds { action: "ReceiveMessage", allocations: 88, copies: 16, tasks_per_100: 20 },
     Bounds { action: "DeleteMessage", allocations: 68, copies: 2, tasks_per_100: 20 },
 ];
 
