@@ -22,6 +22,8 @@ use crate::polling_clients::{Answer, HttpClient, Node, Protocol, poll, sqs_reque
 /// On a busy machine a flood delays the heartbeats of a debug build, and the leader must stay.
 const LONG_TIMEOUTS: (&str, &str) = ("TERCET_TIMER_SCALE", "10");
 const QUEUE: &str = "polled";
+/// How often an AWS SDK tries a call, each time with the same invocation id.
+const SDK_ATTEMPTS: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// A poll waits for 20 s. One that ends within this time was ended by the node.
 const EARLY: Duration = Duration::from_secs(15);
@@ -318,11 +320,23 @@ async fn a_stopping_app_node_fails_readiness_first_and_then_ends_event_streams()
 async fn forwarded_calls_follow_the_new_leader_when_the_old_one_hangs() {
     let cluster = LocalCluster::start();
     let [leader, follower, other] = &create_queue(&cluster).await;
+    // A busy machine may need several elections, and one of them may lose the reply of a lease.
+    // The simulation shows that a quiet one needs neither this nor the retries below.
+    cluster.run_ok(&["queue", "update", QUEUE, "--visibility-timeout", "3s"]);
+
     // CMQ has no retries of its own.
     let waiting = tokio::spawn(poll(Protocol::CmqHttp, follower.clone(), QUEUE));
     wait_for_receives(&[leader], 2).await;
     signal(leader.pid, Signal::STOP);
-    let sent = send(other).await;
+    let request = sqs_request(other, "SendMessage", QUEUE, r#""MessageBody":"x""#);
+    let mut sent = Answer::default();
+    for _ in 0..SDK_ATTEMPTS {
+        sent = HttpClient::connect(&other.http).await.call(&request).await;
+        if sent.status < 500 {
+            break;
+        }
+    }
+
     let received = waiting.await.expect("join the task");
     signal(leader.pid, Signal::CONT);
     assert_eq!(sent.status, 200, "{sent:?}");

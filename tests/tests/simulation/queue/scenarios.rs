@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use serde_json::json;
 use tercet_machine::ShardId;
 use tercet_replica::simulation::DiskFault;
 use tercet_runtime::simulation::LinkEffect;
@@ -10,12 +11,15 @@ use tokio::time::sleep;
 use super::bystander::Hog;
 use super::plan::{Feature, Plan};
 use super::run::run_plan;
+use super::sdk::Sdk;
 use super::seeds::run_seed;
 use crate::harness::cluster::Cluster;
 use crate::harness::nemesis::{DAY_MS, Fault, Links, inject_faults};
 use crate::harness::node::Stop;
-use crate::harness::plan::Change;
+use crate::harness::plan::{Change, ClusterPlan};
 use crate::harness::seeds::assert_holds;
+use crate::harness::server::Server;
+use crate::harness::world::{Summary, pause, run_world};
 
 #[test]
 fn a_bystander_does_not_notice_any_hog() {
@@ -306,4 +310,31 @@ fn a_leader_with_damaged_rows_passes_its_calls_on_until_it_is_repaired() {
         let report = run_plan(plan, || (), damage_leader);
         assert!(report.violations.is_empty(), "{report}");
     }
+}
+
+#[test]
+fn calls_without_retries_outlast_a_leader_that_hangs() {
+    assert_holds(6, |seed| {
+        run_world(seed, String::new(), async move |world| {
+            let cluster =
+                Cluster::start(&world, ClusterPlan::quiet(Server::Queue, 1, Duration::ZERO));
+            cluster.wait_until_healthy().await.expect("the cluster starts");
+            let (leader, _) = cluster.status().await.leader(1).expect("a leader");
+            let consumer = Sdk::of_node((leader + seed % 2) % 3 + 1).without_retries();
+            let producer = Sdk::of_node((leader + 1 - seed % 2) % 3 + 1).without_retries();
+            consumer.sqs("CreateQueue", "q", json!({})).await.result.expect("a queue");
+
+            let receive = consumer.sqs("ReceiveMessage", "q", json!({"WaitTimeSeconds": 20}));
+            let send = async {
+                pause(0..400).await;
+                cluster.inject(Fault::Paused { node: leader });
+                producer.sqs("SendMessage", "q", json!({"MessageBody": "x"})).await
+            };
+            let (received, sent) = tokio::join!(receive, send);
+
+            sent.result.expect("the send succeeds");
+            assert_eq!(received.json()["Messages"][0]["Body"], "x");
+            Summary::default()
+        })
+    });
 }
