@@ -25,6 +25,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::budget::{Budget, BudgetId, BudgetPermit};
 use crate::limits::{BODY_TIMEOUT, DISCARD_TIMEOUT, DRAIN_FACTOR, SMALL_BODY_BYTES};
 
+/// The buffer of a body is at most this many times as large as the part that has arrived.
+const MAX_GROWTH_FACTOR: usize = 4;
+
 /// Why the body of a request, or a message of it, was not read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BodyError {
@@ -121,8 +124,9 @@ impl BodyReader {
 
     async fn read_large(&self, body: Body, budget: Budget) -> Result<ChargedBody, BodyError> {
         let deadline = Instant::now() + BODY_TIMEOUT;
+        let declared_bytes = usize::try_from(body.size_hint().lower()).unwrap_or(0);
         let mut frames = body.into_data_stream();
-        let read = timeout_at(deadline, self.collect(&mut frames, &budget)).await;
+        let read = timeout_at(deadline, self.collect(&mut frames, declared_bytes, &budget)).await;
         let read = read.unwrap_or(Err(BodyError::Incomplete));
         if matches!(read, Err(BodyError::TooLarge | BodyError::BudgetExhausted)) {
             // The refusal stands, whether or not the body ends in time.
@@ -134,6 +138,7 @@ impl BodyReader {
     async fn collect(
         &self,
         frames: &mut BodyDataStream,
+        declared_bytes: usize,
         budget: &Budget,
     ) -> Result<ChargedBody, BodyError> {
         let partial = Arc::new(Mutex::new(Some((Vec::new(), BudgetPermit::empty(budget)))));
@@ -151,7 +156,7 @@ impl BodyReader {
                 self.unfinished.lock().insert(key, Arc::clone(&partial));
                 listed = Some(Unfinished { reader: self, key });
             }
-            self.append(&partial, key, &frame)?;
+            self.append(&partial, key, &frame, declared_bytes)?;
         }
         let (bytes, permit) = partial.lock().take().ok_or(BodyError::BudgetExhausted)?;
         Ok(ChargedBody { bytes: bytes.into(), permit: Some(permit) })
@@ -159,7 +164,13 @@ impl BodyReader {
 
     /// Fails if the body was evicted, or finds no room. It evicts only older bodies, so two never
     /// wait for each other's locks.
-    fn append(&self, partial: &PartialBody, key: BodyKey, frame: &[u8]) -> Result<(), BodyError> {
+    fn append(
+        &self,
+        partial: &PartialBody,
+        key: BodyKey,
+        frame: &[u8],
+        declared_bytes: usize,
+    ) -> Result<(), BodyError> {
         let mut partial = partial.lock();
         let (bytes, permit) = partial.as_mut().ok_or(BodyError::BudgetExhausted)?;
         while !permit.grow(frame.len()) && bytes.len() + frame.len() > SMALL_BODY_BYTES {
@@ -167,6 +178,12 @@ impl BodyReader {
             let oldest = self.unfinished.lock().extract_if(older, |_, _| true).next();
             let (_, oldest) = oldest.ok_or(BodyError::BudgetExhausted)?;
             oldest.lock().take();
+        }
+
+        // Each growth copies the buffer. A declared length alone must reserve no memory, though.
+        let length = bytes.len() + frame.len();
+        if (length..=length * MAX_GROWTH_FACTOR).contains(&declared_bytes) {
+            bytes.reserve_exact(declared_bytes - bytes.len());
         }
         bytes.extend_from_slice(frame);
         Ok(())

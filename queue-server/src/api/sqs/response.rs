@@ -4,6 +4,7 @@
 //! collections, as AWS does. For the query protocol they first become a JSON tree.
 
 use std::fmt::Write as _;
+use std::io;
 
 use axum::http::StatusCode;
 use serde::Serialize;
@@ -38,6 +39,23 @@ pub(super) struct EncodedResponse {
     pub(super) body: Vec<u8>,
 }
 
+/// Grows with room to spare. A plain vector would fit a large message body exactly, and copy it again
+/// for the closing quote.
+struct JsonBuffer<'a>(&'a mut Vec<u8>);
+
+impl io::Write for JsonBuffer<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if bytes.len() > INITIAL_JSON_BYTES {
+            self.0.reserve(bytes.len() + INITIAL_JSON_BYTES);
+        }
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 impl SqsProtocol {
     /// The dialect of the query protocol for a service, given by its name or by its version.
     pub(super) fn for_service(self, service: &str) -> Self {
@@ -61,7 +79,7 @@ impl SqsProtocol {
             return self.encode_query(action, tree, request_id);
         }
         let mut body = Vec::with_capacity(INITIAL_JSON_BYTES);
-        serde_json::to_writer(&mut body, result).expect(SERIALIZES);
+        serde_json::to_writer(JsonBuffer(&mut body), result).expect(SERIALIZES);
         if body == b"null" {
             b"{}"[..].clone_into(&mut body);
         }
