@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::Rng;
+use tercet_runtime::simulation::outside_process;
 
 use super::file_system::{FileSystem, OpenFile};
 
@@ -249,17 +250,18 @@ impl OpenFile for SimulatedFile {
     }
 
     fn write(&self, offset: u64, parts: &[Bytes]) -> io::Result<()> {
-        let bytes = parts.concat();
-        if !bytes.is_empty() {
+        let offset = to_usize(offset)?;
+        if parts.iter().any(|part| !part.is_empty()) {
             self.files.0.lock().take_step()?;
-            self.inode.lock().write(to_usize(offset)?, &bytes);
+            outside_process(|| self.inode.lock().write(offset, &parts.concat()));
         }
         Ok(())
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         self.files.0.lock().take_step()?;
-        self.inode.lock().set_len(to_usize(bytes)?);
+        let len = to_usize(bytes)?;
+        outside_process(|| self.inode.lock().set_len(len));
         Ok(())
     }
 

@@ -16,7 +16,7 @@ use tokio::runtime::{Builder, RngSeed};
 use tokio::task::LocalSet;
 
 pub use network::{LinkEffect, LinkFault, Network, Packets};
-pub use process::{Host, Process, wall_clock_offset_ms};
+pub use process::{Host, Process, outside_process, wall_clock_offset_ms};
 pub(crate) use socket::{SimulatedListener, SimulatedStream};
 
 /// Runs a future in simulated time, on this thread. It belongs to no process.

@@ -34,6 +34,14 @@ fn replace_current(process: Option<Process>) -> Option<Process> {
     CURRENT.replace(process)
 }
 
+/// Runs `work` as a part of the simulated hardware. What it allocates is the cost of no process.
+pub fn outside_process<T>(work: impl FnOnce() -> T) -> T {
+    let caller = replace_current(None);
+    let result = work();
+    replace_current(caller);
+    result
+}
+
 /// Records that the current process has started a task.
 pub(super) fn adopt_task(task: Id) {
     if let Some(process) = Process::current() {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{random, random_range};
+use tercet_machine::ShardId;
 use tercet_replica::limits::REJOIN_CHECK_TIMEOUT;
 use tercet_replica::simulation::DiskFault;
 use tercet_runtime::simulation::{LinkEffect, LinkFault, Packets};
@@ -360,7 +361,11 @@ fn random_fault(plan: &ClusterPlan, kind: FaultKind, node: u64) -> Fault {
             Fault::Disk { node, fault: one_of(&[slow, DiskFault::Hanging, DiskFault::NearlyFull]) }
         }
         FaultKind::FailingDisk => {
-            let faults = [DiskFault::FailingLog, DiskFault::FailingRows, DiskFault::Corrupt(3)];
+            let mut faults =
+                vec![DiskFault::FailingLog, DiskFault::FailingRows, DiskFault::Corrupt(3)];
+            // Each shard can be damaged on one node only, so that a good copy remains.
+            let shards = plan.shards().filter(|shard| u64::from(*shard) % plan.nodes + 1 == node);
+            faults.extend(shards.map(|shard| DiskFault::DamagedRows(ShardId(shard))));
             Fault::Disk { node, fault: one_of(&faults) }
         }
         FaultKind::WrongClock => Fault::Clocks {

@@ -1,8 +1,7 @@
 //! Counts the work of three nodes for a call of SQS, so that no change loses speed unnoticed.
 //!
 //! The calls go to all nodes in turn, so two of three are forwarded. Many run at once, are merged and share log
-//! entries, as on a busy server. The counts include the simulated sockets and disks. Each of the three disks
-//! allocates a written byte about four times, and begins a new segment every 64 KiB.
+//! entries, as on a busy server. The counts include the simulated sockets, but not the content of the simulated files.
 //!
 //! If a change lowers a count, lower its bound. A failure prints the counts.
 
@@ -47,8 +46,8 @@ struct Bounds {
 }
 
 const BOUNDS: [Bounds; 3] = [
-    Bounds { action: "SendMessage", allocations: 77, copies: 29, tasks_per_100: 20 },
-    Bounds { action: "ReceiveMessage", allocations: 88, copies: 16, tasks_per_100: 20 },
+    Bounds { action: "SendMessage", allocations: 72, copies: 14, tasks_per_100: 20 },
+    Bounds { action: "ReceiveMessage", allocations: 88, copies: 10, tasks_per_100: 20 },
     Bounds { action: "DeleteMessage", allocations: 68, copies: 2, tasks_per_100: 20 },
 ];
 
