@@ -64,6 +64,9 @@ impl Halted {
 
 impl core::fmt::Display for Halted {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        if matches!(self.reason, HaltReason::Damaged(_)) {
+            return self.reason.fmt(f);
+        }
         write!(f, "entry {} cannot be applied: {}", self.index.0, self.reason)
     }
 }
@@ -92,7 +95,7 @@ impl core::fmt::Display for HaltReason {
             Self::Panicked(message) => write!(f, "the state machine panicked: {message}"),
             Self::Damaged(damage) => write!(
                 f,
-                "the rows are damaged, and wait for a copy from an intact replica: {damage}"
+                "the rows are damaged, and are replaced without your help if another replica is intact: {damage}"
             ),
         }
     }

@@ -117,7 +117,11 @@ fn add_disk(page: &mut MetricsPage, replica: &RaftNode) {
     page.gauge("disk_free_bytes", "Free space on the data disk", free_bytes);
     let scrub = replica.scrub_stats();
     page.counter("scrub_read_bytes", "Bytes read to verify their checksums", scrub.bytes);
-    page.counter("scrub_errors", "Damaged log entries and stores found", scrub.damaged);
+    page.counter(
+        "scrub_errors",
+        "Findings of damaged data, by the scrub or by a read",
+        scrub.damaged,
+    );
     let help = "When the last scrub completed; 0 if none has";
     page.gauge("scrub_completed_timestamp_seconds", help, seconds(scrub.passed_ms));
 }

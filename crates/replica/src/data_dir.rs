@@ -28,8 +28,10 @@ pub(crate) const IDENTITY: &str = tercet_machine::IDENTITY_FILE;
 pub(crate) const LOCK: &str = "LOCK";
 pub(crate) const LOG: &str = "log";
 pub(crate) const RESTORING: &str = "RESTORING";
+pub(crate) const RESTORED: &str = "RESTORED";
 pub(crate) const STAGING: &str = "staging";
 pub(crate) const DRAINED: &str = "DRAINED";
+const LOG_MARKER: &str = "log.synced";
 const SHARD_DIR_PREFIX: &str = "shard-";
 const REMOVED_PREFIX: &str = "removed-";
 
@@ -70,6 +72,25 @@ pub(crate) fn delete_leftovers(data_dir: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Makes a node blank again whose restore was interrupted while it installed its shards. Such a node has
+/// never voted or served.
+pub(crate) fn undo_interrupted_restore(data_dir: &Path) -> io::Result<()> {
+    if !data_dir.join(RESTORING).try_exists()? {
+        return Ok(());
+    }
+
+    if !data_dir.join(RESTORED).try_exists()? {
+        tracing::warn!("a restore was interrupted; deleting the shards that it had installed");
+        for shard in shards_in(data_dir)? {
+            fs::remove_dir_all(shard_dir(data_dir, shard))?;
+        }
+        remove_dir_if_exists(&data_dir.join(LOG))?;
+        remove_marker(data_dir, LOG_MARKER)?;
+        remove_marker(data_dir, IDENTITY)?;
+    }
+    remove_marker(data_dir, RESTORING)
 }
 
 pub(crate) fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {

@@ -98,9 +98,6 @@ pub enum StartError {
         /// The id of the peer that has said so.
         by: u64,
     },
-    /// A restore from a backup did not finish.
-    #[error("a restore was interrupted: empty the data directory, and restore the backup again")]
-    RestoreInterrupted,
     /// The backup is incomplete, or does not fit this cluster.
     #[error("nothing was restored: {0}")]
     Backup(String),

@@ -14,6 +14,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
 use tercet_machine::{FORMAT_VERSION, FeatureLevel, format_version_of};
@@ -43,6 +44,8 @@ pub(crate) struct NodeMetadata {
     pub volume: Volume,
     /// Empty if the node has none.
     pub zone: Arc<str>,
+    /// How often a replica has had to repair a body or its rows.
+    pub repairs: Arc<AtomicU64>,
 }
 
 impl NodeMetadata {
@@ -58,6 +61,7 @@ impl NodeMetadata {
     pub(crate) fn latest() -> Self {
         Self {
             level: Arc::default(),
+            repairs: Arc::default(),
             record_level: Arc::new(|_| Ok(())),
             cluster_guard: Arc::default(),
             store_ids: Arc::default(),

@@ -25,8 +25,8 @@ use crate::cluster::Shards;
 use crate::cluster_clock::{ClusterClock, WallClock};
 use crate::cluster_level::ClusterLevel;
 use crate::data_dir::{
-    DRAINED, LOCK, LOG, RESTORING, check_complete, create_marker, lock_data_dir, remove_marker,
-    shard_dir,
+    DRAINED, LOCK, LOG, check_complete, create_marker, lock_data_dir, remove_marker, shard_dir,
+    undo_interrupted_restore,
 };
 use crate::disk_health::DiskHealth;
 use crate::disk_monitor::{DiskMonitor, data_dir_probe};
@@ -148,9 +148,7 @@ impl RaftNode {
             .write(true)
             .open(config.data_dir.join(LOCK))?;
         let lock = lock_data_dir(lock)?;
-        if config.data_dir.join(RESTORING).exists() {
-            return Err(StartError::RestoreInterrupted);
-        }
+        undo_interrupted_restore(&config.data_dir)?;
         check_complete(&config.data_dir)?;
         let identity = IdentityFile::open(&config.data_dir, config.node, config.max_feature_level)?;
         let store_ids = Arc::new(StoreIds::open(&config.data_dir, config.node)?);
@@ -208,6 +206,7 @@ impl RaftNode {
                 started,
                 volume,
                 zone: config.zone.as_str().into(),
+                repairs: Arc::default(),
             },
             clock,
             links,
@@ -420,7 +419,9 @@ impl RaftNode {
     /// The scrub's counters since the process started.
     #[must_use]
     pub fn scrub_stats(&self) -> ScrubStats {
-        self.scrubber.stats()
+        let mut stats = self.scrubber.stats();
+        stats.damaged += self.metadata.repairs.load(Ordering::Relaxed);
+        stats
     }
 
     /// Starts recording recent fsyncs, for traces.

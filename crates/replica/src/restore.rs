@@ -2,8 +2,8 @@
 //!
 //! All shards are first written to a staging directory and checked, as received snapshots are.
 //! After a restart that continues where it was.
-//! Then each shard is installed, and gets the members of the new cluster. A node does not
-//! start if this second step was interrupted or failed.
+//! Then each shard is installed, and gets the members of the new cluster. If this second, short step is
+//! interrupted, the next start undoes it, and loads the installed shards again.
 //!
 //! The shards are placed anew. No node can ask the others yet, so each plans with the zones that the
 //! backup records for their ids, and all get the same plan.
@@ -33,8 +33,8 @@ use tercet_machine::{
 use crate::cluster::place_units;
 use crate::cluster_id::ClusterId;
 use crate::data_dir::{
-    LOG, RESTORING, STAGING, create_marker, remove_dir_if_exists, remove_marker, shard_dir,
-    shards_in,
+    LOG, RESTORED, RESTORING, STAGING, create_marker, remove_dir_if_exists, remove_marker,
+    shard_dir, shards_in,
 };
 use crate::errors::StartError;
 use crate::log::{LogEngine, SegmentLog, ShardLog};
@@ -46,8 +46,6 @@ use crate::state::{
 };
 use crate::volume::Volume;
 
-/// The name of the marker file that exists after a successful restore.
-const RESTORED: &str = "RESTORED";
 /// How often a restore saves and logs its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 

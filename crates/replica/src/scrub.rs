@@ -57,8 +57,7 @@ impl ScrubSchedule {
 pub struct ScrubStats {
     /// Bytes read.
     pub bytes: u64,
-    /// How many damaged log entries and row stores were found. Damage that remains is counted again
-    /// in each pass.
+    /// How often damage was found, by the scrub or by a read. The same damage can count several times.
     pub damaged: u64,
     /// When the last pass ended, in milliseconds since the Unix epoch. It is 0 until the first pass
     /// ends.

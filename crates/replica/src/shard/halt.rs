@@ -12,6 +12,7 @@
 //! the two do not fit there together (see `discard`).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -61,6 +62,10 @@ async fn handle_halts<M: Machine>(shard: &RaftGroup<M>) {
         // The first attempt waits for one tick, so that the other members have time to apply the
         // entry.
         let has_just_halted = !std::mem::replace(&mut was_halted, halted.is_some());
+        if has_just_halted && shard.is_damaged() && !shard.0.state.rows.is_discarded() {
+            shard.0.state.metadata.repairs.fetch_add(1, Ordering::Relaxed);
+        }
+
         let Some(halted) = halted.filter(|_| !has_just_halted) else { continue };
         let interval = match halted.reason {
             HaltReason::Damaged(_) if shard.is_leader() => MIN_REPAIR_INTERVAL,

@@ -12,6 +12,7 @@
 //! keeps waiting, and shows the damage in its status.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -105,6 +106,7 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
         let fetched = join_all(bodies.iter().map(|body| repair_body(&shard, *body))).await;
         let repaired = fetched.iter().filter(|fetched| **fetched == FetchResult::Repaired).count();
         if repaired > 0 {
+            shard.0.state.metadata.repairs.fetch_add(repaired as u64, Ordering::Relaxed);
             tracing::warn!(
                 shard = shard.0.id.0,
                 repaired,

@@ -46,6 +46,8 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 /// took.
 const RECLAIM_PAUSE_FACTOR: u32 = 4;
 const MAX_RECLAIM_PAUSE: Duration = Duration::from_secs(60);
+/// The last snapshot is renewed when one part in this many of its blob files is no longer in use.
+const UNLINKED_DIVISOR: u64 = 4;
 
 /// Flushes and purges one shard.
 pub(super) struct Retention {
@@ -59,6 +61,8 @@ pub(super) struct Retention {
     reclaimed_at: Option<(u64, u64)>,
     /// When the next one may begin, unless space is short.
     next_reclaim_at: Instant,
+    /// The most bytes of blob files that the last snapshot may have links to.
+    linked_blob_bytes: u64,
 }
 
 impl Default for Retention {
@@ -70,6 +74,7 @@ impl Default for Retention {
             reclaim: None,
             reclaimed_at: None,
             next_reclaim_at: Instant::now() + RECLAIM_INTERVAL,
+            linked_blob_bytes: 0,
         }
     }
 }
@@ -162,6 +167,14 @@ impl Retention {
             // This drops the last snapshot, which has hard links to the old files.
             flush(shard).await;
         }
+
+        // RocksDB's own compactions delete files too.
+        let blob_bytes = shard.0.state.rows.blob_bytes();
+        if blob_bytes < self.linked_blob_bytes - self.linked_blob_bytes / UNLINKED_DIVISOR {
+            self.linked_blob_bytes = 0;
+            flush(shard).await;
+        }
+        self.linked_blob_bytes = self.linked_blob_bytes.max(blob_bytes);
 
         let volume = shard.0.state.metadata.volume.clone();
         let rows = Arc::clone(&shard.0.state.rows);

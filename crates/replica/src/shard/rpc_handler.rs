@@ -177,8 +177,7 @@ impl<M: Machine> RpcHandler<M> {
         *incoming = None;
 
         let bytes = files.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
-        let writer =
-            self.check_offered_size(bytes).and_then(|()| Ok(self.shard.0.state.rows.receive()?));
+        let writer = self.make_room(bytes).and_then(|()| Ok(self.shard.0.state.rows.receive()?));
         let mut writer = writer.inspect_err(|error| self.shard.record_snapshot_error(error))?;
         // No chunk is sent for an empty file.
         for file in files.iter().filter(|file| file.bytes == 0) {
@@ -191,7 +190,7 @@ impl<M: Machine> RpcHandler<M> {
 
     /// Fails unless a snapshot of this size fits. If only the old rows are in the way, they are discarded
     /// for a later offer.
-    fn check_offered_size(&self, bytes: u64) -> Result<(), ShardError> {
+    fn make_room(&self, bytes: u64) -> Result<(), ShardError> {
         if self.shard.0.state.rows.is_discarded() {
             // The other shards give back the rest of the log only as the space becomes short.
             return check_room(bytes, discard::room_without_rows(&self.shard));

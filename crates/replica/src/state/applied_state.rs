@@ -143,7 +143,7 @@ impl ApplyProgress {
             shard = self.shard.0,
             index = halted.index.0,
             reason = %halted.reason,
-            "the shard is halted: a committed entry cannot be applied"
+            "the shard is halted on this node"
         );
         *self.halted.lock() = Some(halted);
         self.on_halt.notify_one();

@@ -14,17 +14,23 @@ const DEAD_DIVISOR: u64 = 8;
 /// Otherwise the live bodies of blob files are copied only at this share.
 const RELAXED_DEAD_DIVISOR: u64 = 2;
 
+/// The property with the size of the blob files that are in use.
+pub(super) const BLOB_BYTES: &str = "rocksdb.live-blob-file-size";
+
+/// A figure that RocksDB keeps for the column family of the bodies.
+pub(super) fn body_property(db: &DB, name: &str) -> Result<u64, StoreFailure> {
+    let value = db.property_int_value_cf(family(db, BODIES)?, name).map_err(failed)?;
+    Ok(value.unwrap_or(0))
+}
+
 /// Compacts the bodies if some are deleted, and while space is short also the other column families that
 /// have much dead data. Returns whether anything was compacted; another call may then free more.
 pub(super) fn compact_dead(db: &DB, space: VolumeSpace) -> Result<bool, StoreFailure> {
     let bodies = family(db, BODIES)?;
-    let property = |name: &str| {
-        db.property_int_value_cf(bodies, name).map(Option::unwrap_or_default).map_err(failed)
-    };
-    let blob_bytes = property("rocksdb.live-blob-file-size")?;
-    let dead_blob_bytes = property("rocksdb.live-blob-file-garbage-size")?;
+    let blob_bytes = body_property(db, BLOB_BYTES)?;
+    let dead_blob_bytes = body_property(db, "rocksdb.live-blob-file-garbage-size")?;
     // A compaction rewrites all tables, with the small bodies in them. That must be worth it.
-    if blob_bytes <= property("rocksdb.live-sst-files-size")? && !space.is_short() {
+    if blob_bytes <= body_property(db, "rocksdb.live-sst-files-size")? && !space.is_short() {
         return Ok(false);
     }
 

@@ -147,6 +147,11 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
         false
     }
 
+    /// The size of the files with large bodies that are in use. It reads no disk.
+    fn blob_bytes(&self) -> u64 {
+        0
+    }
+
     /// The space that this shard takes.
     fn footprint(&self) -> Footprint {
         Footprint::default()

@@ -34,7 +34,7 @@ use tercet_machine::{
 
 use super::bodies::{BodyIndexEntry, EntrySlices};
 use super::body_relocation::{read_log_body, relocate, store_bodies};
-use super::compaction::compact_dead;
+use super::compaction::{BLOB_BYTES, body_property, compact_dead};
 use super::damage::{Damage, corruption, shows_damage};
 use super::engine::{Footprint, Position, RowEngine, RowScrub, read_position};
 use super::flush::{Flusher, RowStore, WriteState};
@@ -529,6 +529,10 @@ impl RowEngine for RocksRows {
 
     fn is_discarded(&self) -> bool {
         self.is_discarded.load(Ordering::SeqCst)
+    }
+
+    fn blob_bytes(&self) -> u64 {
+        body_property(&self.db(), BLOB_BYTES).unwrap_or(0)
     }
 
     fn footprint(&self) -> Footprint {

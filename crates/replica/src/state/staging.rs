@@ -53,6 +53,8 @@ pub(crate) struct StagedSnapshot {
     dir: PathBuf,
     bodies: BodyLoader,
     progress: Progress,
+    /// An earlier process has verified the files, possibly long ago.
+    is_verification_old: bool,
 }
 
 impl StagedSnapshot {
@@ -73,7 +75,7 @@ impl StagedSnapshot {
         };
 
         let bodies = BodyLoader::new(dir.clone(), budget, dense, progress.last_body);
-        Ok(Self { dir, bodies, progress })
+        Ok(Self { dir, bodies, is_verification_old: progress.are_files_verified, progress })
     }
 
     /// Deletes what was built in `dir`. The progress goes first, so that it never claims missing files.
@@ -133,9 +135,7 @@ impl StagedSnapshot {
             return Ok(());
         }
 
-        for file in file_checksums::list(&self.dir).map_err(io::Error::other)? {
-            file.verify(File::open(self.dir.join(&file.name))?).map_err(io::Error::other)?;
-        }
+        verify_all(&self.dir)?;
         self.progress.are_files_verified = true;
         self.save()
     }
@@ -156,8 +156,20 @@ impl StagedSnapshot {
         self.verify_files()?;
         self.save()?;
         self.bodies.finish()?;
+        drop(self.bodies);
+
+        if self.is_verification_old {
+            verify_all(&self.dir)?;
+        }
         Ok(self.dir)
     }
+}
+
+fn verify_all(dir: &Path) -> io::Result<()> {
+    for file in file_checksums::list(dir).map_err(io::Error::other)? {
+        file.verify(File::open(dir.join(&file.name))?).map_err(io::Error::other)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
