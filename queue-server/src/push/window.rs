@@ -23,13 +23,13 @@ impl Window {
         self.0
     }
 
-    /// Records how long an accepted request took, or that one has failed. A dead endpoint costs a single
+    /// Records how long an accepted request took, or that one has failed. A dead endpoint soon costs a single
     /// connection. `running` requests were under way; a window that is not used does not grow.
     pub(super) fn record(&mut self, accepted_in: Option<Duration>, running: usize) {
         self.0 = match accepted_in {
             Some(time) if time <= PROMPT => (self.0 + 1).min(2 * running).max(USUAL_CONCURRENCY),
             Some(_) => (self.0 / 2).max(USUAL_CONCURRENCY),
-            None => 1,
+            None => self.0.div_ceil(2),
         };
     }
 }
@@ -45,7 +45,8 @@ mod tests {
             (999, Some(200), 300),
             (1, Some(1_500), 150),
             (9, Some(1_500), 16),
-            (1, None, 1),
+            (1, None, 8),
+            (9, None, 1),
             (1, Some(5), 16),
         ] {
             (0..count).for_each(|_| window.record(answer_ms.map(Duration::from_millis), 150));

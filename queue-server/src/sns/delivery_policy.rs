@@ -162,44 +162,49 @@ impl RequestPolicy {
 }
 
 impl DeliveryPolicy {
-    /// The policy that applies to a subscription.
+    /// The policy that applies to a subscription. The strategy decides only the retries, and only if the
+    /// subscription's own policy has none.
     pub(crate) fn effective(
         strategy: RetryStrategy,
         subscription: &Metadata,
         topic: &Metadata,
     ) -> Self {
-        let preset = |retries| Self { healthy_retry_policy: Some(retries), ..Self::default() };
-        match strategy {
-            RetryStrategy::Backoff => preset(RetryPolicy {
+        let defaults = of_topic(topic).unwrap_or_default().http;
+        let own = if defaults.disable_subscription_overrides {
+            Self::default()
+        } else {
+            of_subscription(subscription).unwrap_or_default()
+        };
+
+        let retries = match strategy {
+            RetryStrategy::Backoff => RetryPolicy {
                 min_delay_target: 10,
                 num_retries: BACKOFF_RETRIES,
                 ..RetryPolicy::default()
-            }),
+            },
             // Ten retries double the delay from 1 s to 512 s.
-            RetryStrategy::ExponentialDecay => preset(RetryPolicy {
+            RetryStrategy::ExponentialDecay => RetryPolicy {
                 min_delay_target: 1,
                 max_delay_target: 512,
                 num_retries: DECAY_RETRIES,
                 num_max_delay_retries: DECAY_RETRIES - 10,
                 backoff_function: BackoffFunction::Exponential,
                 ..RetryPolicy::default()
-            }),
-            RetryStrategy::DeliveryPolicy => {
-                let defaults = of_topic(topic).unwrap_or_default().http;
-                let own = of_subscription(subscription)
-                    .ok()
-                    .filter(|_| !defaults.disable_subscription_overrides);
-                let own = own.unwrap_or_default();
-                Self {
-                    healthy_retry_policy: own
-                        .healthy_retry_policy
-                        .or(Some(defaults.default_healthy_retry_policy)),
-                    throttle_policy: own.throttle_policy.or(defaults.default_throttle_policy),
-                    request_policy: own.request_policy.or(Some(defaults.default_request_policy)),
-                    ..own
-                }
-            }
+            },
+            RetryStrategy::DeliveryPolicy => defaults.default_healthy_retry_policy,
+        };
+
+        Self {
+            healthy_retry_policy: own.healthy_retry_policy.or(Some(retries)),
+            throttle_policy: own.throttle_policy.or(defaults.default_throttle_policy),
+            request_policy: own.request_policy.or(Some(defaults.default_request_policy)),
+            ..own
         }
+    }
+
+    /// Whether it says when a failed push is repeated.
+    pub(crate) const fn has_retries(&self) -> bool {
+        self.healthy_retry_policy.is_some()
     }
 
     /// The delay after a failed push, or `None` if it was the last.
@@ -283,6 +288,9 @@ mod tests {
     #[test]
     fn the_strategies_of_cmq_are_presets() {
         assert_eq!(delays_s(RetryStrategy::Backoff, "{}", "{}"), [10, 15, 20]);
+        let own = r#"{"healthyRetryPolicy": {"numRetries": 1}}"#;
+        assert_eq!(delays_s(RetryStrategy::Backoff, own, "{}"), [20]);
+
         let decay = delays_s(RetryStrategy::ExponentialDecay, "{}", "{}");
         assert_eq!(decay[..11], [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 512]);
         assert_eq!((decay.len(), decay.iter().sum::<u64>() / 3_600), (176, 23));
@@ -318,7 +326,11 @@ mod tests {
         for (strategy, topic, expected) in [
             (RetryStrategy::DeliveryPolicy, "{}", "3 retries, 20 s apart"),
             (RetryStrategy::DeliveryPolicy, of_topic, "1 retry after 20 s; at most 5 per second"),
-            (RetryStrategy::ExponentialDecay, of_topic, "176 retries, 1 to 512 s apart"),
+            (
+                RetryStrategy::ExponentialDecay,
+                of_topic,
+                "176 retries, 1 to 512 s apart; at most 5 per second",
+            ),
         ] {
             let policy = DeliveryPolicy::effective(strategy, &metadata("{}"), &metadata(topic));
             assert_eq!(policy.describe(), expected);

@@ -208,8 +208,10 @@ fn set_attribute(
         }
         delivery_policy::ATTRIBUTE => {
             store(name, value);
-            delivery_policy::of_subscription(&subscription.metadata)?;
-            subscription.set_strategy(RetryStrategy::DeliveryPolicy);
+            // A rate limit alone must not cut a day of retries down to the minute of SNS.
+            if delivery_policy::of_subscription(&subscription.metadata)?.has_retries() {
+                subscription.set_strategy(RetryStrategy::DeliveryPolicy);
+            }
         }
         "ReplayPolicy" | "SubscriptionRoleArn" if is_empty => {}
         "ReplayPolicy" | "SubscriptionRoleArn" => {
