@@ -43,6 +43,9 @@ use crate::temporary_cluster::{NodeUsage, TemporaryCluster, allocated_bytes};
 /// Clients of the backlog, and the sends in flight of each.
 const CLIENTS: usize = 2;
 const WINDOW: usize = 4;
+/// With mixed sizes, a call has this many messages, of which the first is large.
+const MIXED_BATCH: usize = 32;
+const MAX_BODY_BYTES: usize = 1_000_000;
 /// The length of the first phase, which measures the second queue alone.
 const BASELINE: Duration = Duration::from_secs(2);
 /// The lease of the second queue. A phase ends only when its interrupted deliveries are repeated.
@@ -61,6 +64,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 #[command(after_help = "Examples:
   tercet-bench backlog
   tercet-bench backlog --groups fifo                  a message group for each message
+  tercet-bench backlog --mixed --messages 460000      3 GB
   tercet-bench backlog --delay 20m -o json")]
 pub(crate) struct BacklogBenchmark {
     /// Messages of the backlog, rounded up to whole calls.
@@ -69,6 +73,9 @@ pub(crate) struct BacklogBenchmark {
     /// Bytes of a message. They are random, so that compression gains nothing.
     #[arg(long, default_value_t = 200, value_parser = value_parser!(u16).range(32..=4096))]
     size: u16,
+    /// Make one message in 32 larger, by a factor of 2, 4, 8 or more, up to 1 MB.
+    #[arg(long)]
+    mixed: bool,
     /// Give each message a message group of its own, in a queue of this kind.
     #[arg(long, value_enum)]
     groups: Option<GroupedQueue>,
@@ -178,8 +185,8 @@ impl BacklogBenchmark {
             settings: self.clone(),
         });
         let producers = LoadShape { clients: CLIENTS, window: WINDOW, rate: 0 };
-        let backlog =
-            QueueLoad::new(clients.collect(), shape(producers, MAX_MESSAGES_PER_CALL), Vec::new());
+        let batch = if self.mixed { MIXED_BATCH } else { MAX_MESSAGES_PER_CALL };
+        let backlog = QueueLoad::new(clients.collect(), shape(producers, batch), Vec::new());
         let clients = connect(&cluster, "second", 1, Duration::ZERO)?.into_iter();
         let clients = clients.map(|client| client.with_lease(SECOND_LEASE)).collect();
         let producers = LoadShape { clients: 1, window: 1, rate: self.rate };
@@ -338,7 +345,8 @@ fn goals(
 
 impl QueueClient for BacklogClient {
     async fn send(&self, bodies: Vec<Bytes>) -> Result<Vec<u64>, String> {
-        let messages = bodies.iter().map(|body| self.message(body)).collect();
+        let messages =
+            bodies.iter().enumerate().map(|(index, body)| self.message(body, index == 0)).collect();
         let reply = self.client.send(self.settings.queue_name(), messages).await;
         reply.map(|reply| reply.ids).map_err(|error| error.to_string())
     }
@@ -353,8 +361,12 @@ impl QueueClient for BacklogClient {
 }
 
 impl BacklogClient {
-    fn message(&self, body: &[u8]) -> NewMessage {
+    fn message(&self, body: &[u8], is_first_of_call: bool) -> NewMessage {
         let mut body = body.to_vec();
+        if self.settings.mixed && is_first_of_call {
+            let doublings = (MAX_BODY_BYTES / body.len()).ilog2() + 1;
+            body.resize(MAX_BODY_BYTES.min(body.len() << rand::random_range(1..=doublings)), 0);
+        }
         rand::rng().fill_bytes(&mut body[HEADER_BYTES..]);
         let delay = self.settings.delay.map(|delay| delay.mul_f64(rand::random_range(1.0..1.1)));
         let delay_ms = delay.map(|delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));

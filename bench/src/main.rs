@@ -9,6 +9,7 @@
 //!  soak            an hour of SQS messages or payments with faults; nothing may wear out
 //!  backlog         a very deep queue is backed up, copied, restarted and drained
 //!  backups         what scheduled backups cost a deep queue, and what the loss of all disks does
+//!  topics          the traffic of a publish to 100 queues, and the pushes to a distant subscriber
 //!  bystander       one team does its worst; the sends and timers of another are measured
 //!  fault, volume   the fault injector, for the scripts in cluster/chaos
 //! ```
@@ -27,6 +28,7 @@ mod queue_benchmark;
 mod settings;
 mod soak;
 mod temporary_cluster;
+mod topics;
 
 use std::process::ExitCode;
 
@@ -78,6 +80,8 @@ enum BenchCommand {
     Backlog(backlog::BacklogBenchmark),
     /// Back a deep queue up every minute under load, destroy all disks, and restore it.
     Backups(backups::BackupBenchmark),
+    /// Measure the traffic of a publish to 100 queues, and the pushes to a distant subscriber.
+    Topics(topics::TopicsBenchmark),
     /// Let one team do its worst, and measure the sends and the timers of another.
     Bystander(bystander::BystanderBenchmark),
     /// Inject a fault into nodes of a local cluster, and heal it when stdin is closed.
@@ -103,6 +107,7 @@ impl BenchCommand {
             Self::Soak(soak) => Box::pin(soak.run()).await,
             Self::Backlog(benchmark) => Box::pin(benchmark.run()).await,
             Self::Backups(benchmark) => Box::pin(benchmark.run()).await,
+            Self::Topics(benchmark) => Box::pin(benchmark.run()).await,
             Self::Bystander(benchmark) => Box::pin(benchmark.run()).await,
             Self::Fault(fault) => Box::pin(fault.run()).await,
             Self::Volume(volume) => volume.run(),
