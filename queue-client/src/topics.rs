@@ -129,7 +129,25 @@ impl Client {
         topic: &str,
         name: &str,
     ) -> Result<GetSubscriptionReply, Error> {
-        let call = GetSubscriptionRequest { topic: topic.to_owned(), name: name.to_owned() };
+        let call = GetSubscriptionRequest {
+            topic: topic.to_owned(),
+            name: name.to_owned(),
+            measure_bytes: false,
+        };
+        self.run(call, CallTarget::Topic(topic)).await
+    }
+
+    /// As [`Self::get_subscription`], with the bytes of its waiting messages. That takes up to a second.
+    pub async fn measure_subscription(
+        &self,
+        topic: &str,
+        name: &str,
+    ) -> Result<GetSubscriptionReply, Error> {
+        let call = GetSubscriptionRequest {
+            topic: topic.to_owned(),
+            name: name.to_owned(),
+            measure_bytes: true,
+        };
         self.run(call, CallTarget::Topic(topic)).await
     }
 

@@ -81,7 +81,7 @@ fn queue_methods() -> Vec<MethodCase> {
         "DeleteTopic" "m" DeleteTopicRequest { topic: name(), ..DeleteTopicRequest::default() };
         "Subscribe" "mu" SubscribeRequest { topic: name(), name: name(), ..Default::default() };
         "ListSubscriptions" "srmvup" ListSubscriptionsRequest { topic: name(), ..Default::default() };
-        "GetSubscription" "srmvup" GetSubscriptionRequest { topic: name(), name: name() };
+        "GetSubscription" "srmvup" GetSubscriptionRequest { topic: name(), name: name(), measure_bytes: false };
         "SetSubscription" "mu" SetSubscriptionRequest { topic: name(), ..Default::default() };
         "Unsubscribe" "mu" UnsubscribeRequest { topic: name(), ..UnsubscribeRequest::default() };
         "Publish" "s" PublishRequest { topic: name(), ..PublishRequest::default() };

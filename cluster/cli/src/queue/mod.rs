@@ -6,6 +6,7 @@ pub(crate) mod inflows;
 mod inspect;
 mod messages;
 mod overrides;
+mod sizes;
 mod tail;
 mod transfers;
 
@@ -52,6 +53,8 @@ pub(crate) enum QueueCommand {
         #[arg(default_value = "", hide_default_value = true)]
         search: String,
         /// Show the bytes of their messages instead, the largest queue first. A "~" marks an estimate.
+        /// Messages that wait for a subscriber are listed as TOPIC/SUBSCRIPTION. A published body counts
+        /// for each queue, although a shard stores it once.
         #[arg(long)]
         size: bool,
     },
@@ -190,7 +193,7 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
             output.result(&text, &Record::default().with("queue", queue).with("shard", shard));
         }
         QueueCommand::List { search, size: false } => list(&client, output, &search).await?,
-        QueueCommand::List { search, size: true } => list_sizes(&client, output, &search).await?,
+        QueueCommand::List { search, size: true } => sizes::list(&client, output, &search).await?,
         QueueCommand::Describe { queue } => {
             output.details(&describe(&client, &queue).await?);
         }
@@ -309,34 +312,6 @@ async fn list(client: &Client, output: Output, search: &str) -> Result<(), Error
             .with("shard", listed.shard)
     });
     output.list(&records.buffered(CONCURRENT_READS).collect::<Vec<_>>().await);
-    Ok(())
-}
-
-/// Measures one queue after the other, because that keeps a core of its leader busy.
-async fn list_sizes(client: &Client, output: Output, search: &str) -> Result<(), Error> {
-    let mut sizes = Vec::new();
-    for listed in all_queues(client, search).await.map_err(Error::call("queue list"))? {
-        match client.measure_queue(&listed.queue).await {
-            Ok(reply) => sizes.push((reply.stored_bytes, reply.stored_bytes_sampled, listed)),
-            // It was deleted meanwhile, or the key pair may not inspect it.
-            Err(error @ tercet_client::Error::Refused { .. }) => {
-                note(&format!("warning: queue {} is left out: {error}", listed.queue));
-            }
-            Err(error) => return Err(Error::queue(&listed.queue)(error)),
-        }
-    }
-    sizes.sort_by_key(|(bytes, ..)| std::cmp::Reverse(*bytes));
-
-    let records = sizes.into_iter().map(|(bytes, is_sampled, listed)| {
-        let mark = if is_sampled { "~" } else { "" };
-        Record::default()
-            .with("queue", listed.queue)
-            .with_text("stored_bytes", bytes, format!("{mark}{}", units::format_bytes(bytes)))
-            .with("sampled", is_sampled)
-            .wide()
-            .with("shard", listed.shard)
-    });
-    output.list(&records.collect::<Vec<_>>());
     Ok(())
 }
 

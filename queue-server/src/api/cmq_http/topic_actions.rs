@@ -192,7 +192,7 @@ impl ActionCall<'_> {
     pub(super) async fn get_subscription_attributes(&self) -> CmqResult<Fields> {
         let (topic, name) = self.subscription()?;
         let topic_reply = self.get_topic(topic.clone()).await?;
-        let call = GetSubscriptionRequest { topic, name: name.clone() };
+        let call = GetSubscriptionRequest { topic, name: name.clone(), measure_bytes: false };
         let reply = self.call(NameKind::Topic, call).await?;
         Ok(responses::subscription(&topic_reply, &name, &reply))
     }

@@ -48,7 +48,7 @@ pub(super) async fn show(
     let page = console.call(call).await?;
     let calls = page.subscriptions.iter().map(|subscription| {
         let name = subscription.name.clone();
-        console.call(GetSubscriptionRequest { topic: topic.clone(), name })
+        console.call(GetSubscriptionRequest { topic: topic.clone(), name, measure_bytes: false })
     });
     let replies = join_all(calls).await.into_iter().zip(&page.subscriptions);
     // A subscription that was deleted after it was listed is left out.

@@ -8,6 +8,7 @@ use tercet_replica::RaftGroup;
 
 use crate::node::Node;
 use crate::service::access::permissions::RequiredPermission;
+use crate::service::error::{ServiceError, ServiceResult};
 
 /// The permissions of key pairs and roles, as this node's directory has them.
 #[derive(Clone, Copy)]
@@ -21,18 +22,23 @@ impl<'a> Rights<'a> {
     /// Whether the key pair or role `id`, or one that has taken its flows over, has these permissions now. The
     /// empty id is the operator's.
     pub(crate) fn allow(self, id: &str, needed: &RequiredPermission<'_>) -> bool {
-        let check = |directory: &RaftGroup<DirectoryMachine>| {
-            let now = directory.current_time().ok()?;
-            let allows = |machine: &DirectoryMachine| {
-                let successors = machine.key_pairs().filter(|pair| pair.answers_for(id));
-                let mut pairs = machine.key_pair(id).into_iter().chain(successors);
-                pairs.any(|pair| {
-                    pair.expires.is_none_or(|end| now < end) && needed.check(pair).is_ok()
-                })
-            };
-            directory.with_machine(allows).ok()
-        };
-        id.is_empty() || self.0.and_then(check) == Some(true)
+        self.check(id, needed) == Some(true)
+    }
+
+    /// As [`Self::allow`]. Returns `None` if the directory cannot be read.
+    fn check(self, id: &str, needed: &RequiredPermission<'_>) -> Option<bool> {
+        if id.is_empty() {
+            return Some(true);
+        }
+
+        let directory = self.0?;
+        let now = directory.current_time().ok()?;
+        let is_allowed = directory.with_machine(|machine| {
+            let successors = machine.key_pairs().filter(|pair| pair.answers_for(id));
+            let mut pairs = machine.key_pair(id).into_iter().chain(successors);
+            pairs.any(|pair| pair.expires.is_none_or(|end| now < end) && needed.check(pair).is_ok())
+        });
+        is_allowed.ok()
     }
 
     /// Whether `caller` has the permissions itself. The empty id is the operator's.
@@ -59,6 +65,14 @@ impl<'a> Rights<'a> {
     /// Whether the creator of a flow could make it again.
     pub(crate) fn allow_flow(self, flow: &Flow<'_>) -> bool {
         flow.creator.is_empty() || self.allow(flow.creator, &needed_for(flow))
+    }
+
+    /// Whether the creator of a flow has certainly lost its permissions. Errors: `NotApplied` while
+    /// this node cannot read its directory, for example during a repair.
+    pub(crate) fn is_revoked(self, flow: &Flow<'_>) -> ServiceResult<bool> {
+        let is_allowed = self.check(flow.creator, &needed_for(flow));
+        let unreadable = || ServiceError::not_applied("this node cannot read the key pairs now");
+        Ok(!is_allowed.ok_or_else(unreadable)?)
     }
 
     /// Whether the creator of a redrive could start it again, for a message that moves to `target`. For one

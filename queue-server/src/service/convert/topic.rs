@@ -1,5 +1,7 @@
 //! Converts topics and subscriptions between protobuf and the state machine's types.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use sha2::{Digest as _, Sha256};
 use tercet_machine::ShardId;
 use tercet_proto::queue::v1::subscription::Endpoint as WireEndpoint;
@@ -263,8 +265,9 @@ pub(crate) fn subscription(status: SubscriptionStatus) -> wire::GetSubscriptionR
         (_, Some(reason)) => blocked_text(Some(reason)),
         (Some(failing), None) => {
             let reason = failing.blocked.map_or_else(String::new, |reason| format!(": {reason}"));
-            let (count, since_ms) = (failing.times, failing.since.0);
-            format!("{count} deliveries have failed since Unix time {since_ms} ms{reason}")
+            let since = UNIX_EPOCH + Duration::from_millis(failing.since.0);
+            let since = humantime::format_rfc3339_seconds(since);
+            format!("{} deliveries have failed since {since}{reason}", failing.times)
         }
         (None, None) => String::new(),
     };
@@ -293,8 +296,7 @@ pub(crate) fn subscription(status: SubscriptionStatus) -> wire::GetSubscriptionR
         given_up: status.totals.given_up + status.totals.expired + status.totals.dead_lettered,
         blocked,
         creator: attributes.creator,
-        suspended: false,
-        delivery_policy: String::new(),
         counters: Some(counters(&counts, &status.totals)),
+        ..wire::GetSubscriptionReply::default()
     }
 }

@@ -16,13 +16,16 @@ use crate::service::leader::shard_leader::ShardLeader;
 const MEASURING_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-struct QueueSize {
-    bytes: u64,
-    is_sampled: bool,
+pub(in crate::service) struct QueueSize {
+    pub(in crate::service) bytes: u64,
+    pub(in crate::service) is_sampled: bool,
 }
 
 /// An ack reads no row, so no counter has the bytes of a queue.
-async fn measure(leader: ShardLeader<'_>, queue: QueueId) -> ServiceResult<QueueSize> {
+pub(in crate::service) async fn measure(
+    leader: ShardLeader<'_>,
+    queue: QueueId,
+) -> ServiceResult<QueueSize> {
     let until = Instant::now() + MEASURING_TIME;
     let mut pass = Measurement::default();
     while !pass.is_complete() && Instant::now() < until {

@@ -30,6 +30,7 @@ use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::leader::shard_leader::request_id;
 use crate::service::queues::admin::{address_of, check_takes_dead_letters};
+use crate::service::queues::inspection::{QueueSize, measure};
 use crate::service::queues::lists::{page, page_limit};
 use crate::service::state::QueueService;
 use crate::service::topics::admin::change_topic;
@@ -168,12 +169,12 @@ pub(in crate::service) async fn unsubscribe_in(
     let _changing = begin_change(leader, &call.topic).await?;
     let current = check_owner(leader, &call.topic, &call.name, &creator).await?;
     let rights = Rights::of(leader.service.node());
-    // Nobody could let its messages go on afterwards.
-    let suspended =
-        current.filter(|it| !rights.allow_flow(&it.attributes.flow(&call.topic, &call.name)));
-    let command = match suspended {
-        Some(status) => TopicCommand::DropSubscription { queue: status.queue },
-        None => TopicCommand::Unsubscribe { topic: call.topic, name: call.name },
+    let command = match current {
+        // Nobody could let its messages go on afterwards.
+        Some(status) if rights.is_revoked(&status.attributes.flow(&call.topic, &call.name))? => {
+            TopicCommand::DropSubscription { queue: status.queue }
+        }
+        _ => TopicCommand::Unsubscribe { topic: call.topic, name: call.name },
     };
     change_topic(leader, call.request, command).await?;
     Ok(UnsubscribeReply {})
@@ -216,7 +217,7 @@ fn creator_after(
     let changed = current.attributes.changed(changes.clone());
     let flow = changed.flow(&current.topic_name, &current.name);
     let has_new_target = changes.endpoint.is_some() || matches!(changes.dead_letter, Some(Some(_)));
-    if !has_new_target && rights.allow_flow(&flow) {
+    if !has_new_target && !rights.is_revoked(&flow)? {
         return Ok(None);
     }
     if rights.allow_caller(&caller, &needed_for(&flow)) {
@@ -409,7 +410,18 @@ pub(in crate::service) async fn get_subscription_in(
         }
         SubscriptionEndpoint::Queue(_) => String::new(),
     };
-    Ok(GetSubscriptionReply { delivery_policy, ..wire_subscription(leader.service, status) })
+
+    let size = if call.measure_bytes {
+        measure(leader, status.queue).await?
+    } else {
+        QueueSize::default()
+    };
+    Ok(GetSubscriptionReply {
+        delivery_policy,
+        stored_bytes: size.bytes,
+        stored_bytes_sampled: size.is_sampled,
+        ..wire_subscription(leader.service, status)
+    })
 }
 
 /// The secret that signs the pushes of a subscription. Each attempt of a call generates a new

@@ -12,7 +12,7 @@ use tercet_backup::{Backup, BackupKeys, BackupShard};
 use tercet_client::{
     Client, ContentFormat, FilterKind, NewMessage, NewPublication, QueueAttributes, TopicAttributes,
 };
-use tercet_tests::local::{LocalCluster, temp_dir};
+use tercet_tests::local::{LocalCluster, output_text, temp_dir};
 use tercet_tests::single_node::SingleNode;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -87,6 +87,15 @@ async fn a_published_body_travels_once_to_the_other_shard_and_is_once_in_its_bac
     let folder = temp_dir();
     let backup = cluster.run_json(&["backup", "create", folder.path().to_str().expect("UTF-8")]);
     assert!(backup["bytes"].as_u64().is_some_and(|bytes| bytes < 1_500_000), "{backup}");
+
+    // What waits for a subscriber takes space too.
+    let unreachable = url_subscription("http://127.0.0.1:1/", ContentFormat::Simplified);
+    client.subscribe(TOPIC, "down", unreachable).await.expect("subscribe");
+    publish(&client, 2, BODY_BYTES).await;
+    wait_until("only that subscription has a backlog", || {
+        let sizes = cluster.run_json(&["queue", "list", TOPIC, "--size"]);
+        sizes[0]["queue"] == "news/down" && sizes[0]["stored_bytes"].as_u64() >= Some(32_768)
+    });
 }
 
 /// Flips a bit in each table file of the shards in a data directory.
@@ -174,6 +183,27 @@ async fn a_restore_does_not_read_again_what_it_had_loaded_before_it_failed() {
     assert!(restored.run_ok(&["queue", "receive", "q"]).contains("kept"));
 }
 
+#[test]
+fn a_restore_that_is_killed_in_its_last_step_begins_again() {
+    let source = LocalCluster::empty();
+    source.run_ok(&["dev", "up", "--nodes", "1"]);
+    source.run_ok(&["queue", "create", "q"]);
+    source.run_ok(&["queue", "send", "q", "kept"]);
+    let folder = temp_dir();
+    let target = folder.path().to_str().expect("UTF-8");
+    source.run_ok(&["backup", "create", target]);
+
+    let restored = LocalCluster::empty();
+    restored.run_ok(&["dev", "up", "--nodes", "1", &format!("--queue-flag=--restore={target}@1")]);
+    restored.run_ok(&["dev", "kill", "1", "--signal", "9"]);
+    let data = restored.path().join("1");
+    fs::rename(data.join("RESTORED"), data.join("RESTORING")).expect("rename");
+    fs::remove_dir_all(data.join("shard-1")).expect("remove");
+
+    restored.run_ok(&["dev", "start", "1"]);
+    assert!(restored.run_ok(&["queue", "receive", "q"]).contains("kept"));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rust_client_moves_on_from_a_leader_that_finds_its_rows_damaged() {
     const COUNT: usize = 1_000;
@@ -222,6 +252,20 @@ async fn the_rust_client_moves_on_from_a_leader_that_finds_its_rows_damaged() {
         }
     }
     wait_until("the rows are replaced", || !rows.exists());
+
+    let status = output_text(&cluster.run(&["cluster", "status", "-o", "json"]));
+    assert!(status.contains(r#""scrub_damaged":1"#), "a read counts as a finding: {status}");
+    cluster.wait_until_healthy();
+
+    // This flushes the deletions, so RocksDB may free the files that the last snapshot has links to.
+    cluster.run_ok(&["backup", "create", temp_dir().path().to_str().expect("UTF-8")]);
+    wait_until("the space of the bodies returns", || !has_blob_file(cluster.path()));
+}
+
+fn has_blob_file(path: &Path) -> bool {
+    let mut children = fs::read_dir(path).into_iter().flatten().flatten();
+    path.extension().is_some_and(|extension| extension == "blob")
+        || children.any(|child| has_blob_file(&child.path()))
 }
 
 /// A proxy in front of a bucket, which can refuse the requests for chunks.

@@ -112,7 +112,12 @@ impl Scenario {
     }
 
     async fn subscription(&self, name: &str) -> GetSubscriptionReply {
-        self.as_operator(GetSubscriptionRequest { topic: TOPIC.into(), name: name.into() }).await
+        self.as_operator(GetSubscriptionRequest {
+            topic: TOPIC.into(),
+            name: name.into(),
+            measure_bytes: false,
+        })
+        .await
     }
 
     async fn visible(&self, queue: &str) -> u64 {

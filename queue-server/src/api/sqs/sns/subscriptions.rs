@@ -135,7 +135,11 @@ impl SqsCall<'_> {
         }
         // A service that starts with a new key pair takes its suspended subscription over.
         if creator != self.caller.name() && !creator.is_empty() {
-            let request = GetSubscriptionRequest { topic: topic.clone(), name: name.clone() };
+            let request = GetSubscriptionRequest {
+                topic: topic.clone(),
+                name: name.clone(),
+                measure_bytes: false,
+            };
             if self.call(request).await?.suspended {
                 self.call(SetSubscriptionRequest {
                     topic: topic.clone(),
@@ -293,7 +297,11 @@ impl SqsCall<'_> {
         topic: &str,
         name: &str,
     ) -> SqsResult<Subscription> {
-        let request = GetSubscriptionRequest { topic: topic.to_owned(), name: name.to_owned() };
+        let request = GetSubscriptionRequest {
+            topic: topic.to_owned(),
+            name: name.to_owned(),
+            measure_bytes: false,
+        };
         Ok(self.call(request).await?.subscription.unwrap_or_default())
     }
 }
