@@ -117,6 +117,17 @@ impl ClockState {
         Self { nanos, at: Instant::now(), ahead_nanos: 0, compared: None, announcement: None }
     }
 
+    /// The time to which the clock was set back, if the log does not say so yet. A further comparison finds
+    /// the clock right, but must still announce that.
+    fn pending_set_back(&self, shard: ShardTime) -> Option<TimestampMs> {
+        match self.announcement {
+            Some(SystemCommand::AcceptTime { epoch, set_back_to }) if epoch > shard.epoch => {
+                set_back_to
+            }
+            _ => None,
+        }
+    }
+
     fn advance(&mut self) {
         let now = Instant::now();
         let elapsed = u64::try_from(now.duration_since(self.at).as_nanos()).unwrap_or(u64::MAX);
@@ -170,9 +181,9 @@ impl MachineClock {
         (TimestampMs(state.nanos / NANOS_PER_MS), state.announcement.clone())
     }
 
-    /// Call this when the command from [`Self::stamp`] is applied.
-    pub(crate) fn end_announcement(&self) {
-        self.state.lock().announcement = None;
+    /// Call this when the command from [`Self::stamp`] is applied. A newer one stays.
+    pub(crate) fn end_announcement(&self, applied: &SystemCommand) {
+        self.state.lock().announcement.take_if(|command| command == applied);
     }
 
     /// Whether the time is so far ahead of the cluster time that running slower takes long.
@@ -214,19 +225,22 @@ impl MachineClock {
     /// this node has taken another time meanwhile.
     pub(crate) fn synchronize(&self, readings: &ClockReadings, shard: ShardTime) -> bool {
         let Some((earliest_ms, latest_ms)) = readings.bounds_ms() else { return false };
+        let mut state = self.state.lock();
         let age_ms = readings.age_ms();
         let own = self.cluster_clock.report();
-        if own.epoch != readings.epoch
-            || are_far_apart(own.time_ms, readings.own_ms.saturating_add(age_ms))
-        {
+        let expected_ms = readings.own_ms.saturating_add(age_ms);
+        let follows_all_steps = self.cluster_clock.follows_all_steps();
+        // Readings from before a step of a test server would set its time back.
+        let has_stepped =
+            follows_all_steps && own.time_ms.abs_diff(expected_ms) > MAX_TEST_SLEW_MS / 2;
+        if own.epoch != readings.epoch || has_stepped || are_far_apart(own.time_ms, expected_ms) {
             return false;
         }
-        let mut state = self.state.lock();
+
         state.advance();
         let before_ms = state.nanos / NANOS_PER_MS;
         let earliest_now_ms = earliest_ms.saturating_add(age_ms);
         let latest_now_ms = latest_ms.saturating_add(age_ms);
-        let follows_all_steps = self.cluster_clock.follows_all_steps();
         let max_ahead_ms = if follows_all_steps { MAX_TEST_SLEW_MS } else { MAX_CLOCK_STEP_MS };
         let is_far_ahead = before_ms > latest_now_ms.saturating_add(max_ahead_ms);
         if is_far_ahead && follows_all_steps {
@@ -241,7 +255,8 @@ impl MachineClock {
         if report.is_news_for(shard.epoch) {
             let set_back_to = (is_far_ahead && shard.can_be_set_back).then_some(latest_now_ms);
             time_ms = set_back_to.unwrap_or(time_ms);
-            let set_back_to = set_back_to.map(TimestampMs);
+            let set_back_to =
+                set_back_to.map(TimestampMs).or_else(|| state.pending_set_back(shard));
             state.announcement = Some(SystemCommand::AcceptTime { epoch, set_back_to });
         } else if shard.last_entry.0 > 0 && self.is_unmeasured_jump(before_ms, time_ms) {
             state.announcement = Some(SystemCommand::HoldExpiry { time: TimestampMs(time_ms) });
@@ -308,10 +323,13 @@ mod tests {
             let last_entry = TimestampMs(10 * DAY_MS);
             clock.restart(last_entry);
             clock.cluster_clock().observe(peer);
-            let mut readings = clock.start_readings(1);
-            readings.add_own();
             let shard = ShardTime { last_entry, epoch: 0, can_be_set_back: true };
-            assert!(clock.synchronize(&readings, shard));
+            // A second comparison before the next entry changes nothing.
+            for _ in 0..2 {
+                let mut readings = clock.start_readings(1);
+                readings.add_own();
+                assert!(clock.synchronize(&readings, shard));
+            }
             let expected = (TimestampMs(day * DAY_MS), announcement);
             assert_eq!(clock.stamp(), expected, "day {system_day}, {peer:?}");
             assert_eq!(clock.cluster_clock().now_ms(), day * DAY_MS);

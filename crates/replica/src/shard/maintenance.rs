@@ -167,7 +167,7 @@ async fn record_time<M: Machine>(shard: &RaftGroup<M>) {
         && let Some(command) = announcement
     {
         tracing::warn!(shard = shard.0.id.0, ?command, "the time of the shard has changed");
-        shard.0.clock.end_announcement();
+        shard.0.clock.end_announcement(&command);
     }
 }
 
