@@ -81,16 +81,14 @@ pub(crate) fn undo_interrupted_restore(data_dir: &Path) -> io::Result<()> {
         return Ok(());
     }
 
-    if !data_dir.join(RESTORED).try_exists()? {
-        tracing::warn!("a restore was interrupted; deleting the shards that it had installed");
-        for shard in shards_in(data_dir)? {
-            fs::remove_dir_all(shard_dir(data_dir, shard))?;
-        }
-        remove_dir_if_exists(&data_dir.join(LOG))?;
-        remove_marker(data_dir, LOG_MARKER)?;
-        remove_marker(data_dir, IDENTITY)?;
+    tracing::warn!("a restore was interrupted; deleting the shards that it had installed");
+    for shard in shards_in(data_dir)? {
+        fs::remove_dir_all(shard_dir(data_dir, shard))?;
     }
-    remove_marker(data_dir, RESTORING)
+    remove_dir_if_exists(&data_dir.join(LOG))?;
+    [LOG_MARKER, IDENTITY, RESTORED, RESTORING]
+        .iter()
+        .try_for_each(|name| remove_marker(data_dir, name))
 }
 
 pub(crate) fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {

@@ -4,7 +4,7 @@
 //! and hosts its shards (see `cluster`), and then calls [`RaftNode::start_serving`]. Most other methods are operator commands, which are
 //! passed on to one shard.
 //!
-//! A data directory is not opened while another process uses it, or after an interrupted restore.
+//! A data directory is not opened while another process uses it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
