@@ -1,78 +1,90 @@
-"""The fixtures `tercet` and `tercet_session`. pytest finds them once the package is installed."""
+"""One test server for each pytest process of a project with `tercet = true`, and the fixture `tercet`.
+
+The server starts before any module of the project is imported. So even a client that is made at import
+talks to it, and finds no real credentials.
+"""
 
 import contextlib
-import sys
+import os
 from importlib import metadata
 
 import pytest
 
 from . import Server
 
-# These would select other credentials than the server's.
+# These would lead to other credentials than the server's.
 OTHER_CREDENTIALS = [
-    "AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_SESSION_TOKEN", "AWS_SECURITY_TOKEN", "AWS_CREDENTIAL_EXPIRATION"
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "AWS_CREDENTIAL_EXPIRATION",
+    "AWS_CREDENTIAL_FILE",
+    "AWS_DEFAULT_PROFILE",
+    "AWS_PROFILE",
+    "AWS_ROLE_ARN",
+    "AWS_SECURITY_TOKEN",
+    "AWS_SESSION_TOKEN",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
 ]
+NO_OTHER_SOURCES = {
+    "AWS_CONFIG_FILE": os.devnull,
+    "AWS_EC2_METADATA_DISABLED": "true",
+    "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
+    "BOTO_CONFIG": os.devnull,
+}
 # Older versions ignore the endpoint's variables, and would call AWS.
 OLDEST_BOTOCORE = [1, 31]
+SERVER = pytest.StashKey[Server]()
 
 
 def pytest_addoption(parser):
+    parser.addini("tercet", "point SQS and SNS at a test server, and hide all AWS credentials", "bool", False)
     parser.addini("tercet_args", "arguments of `tercet dev`, such as --init queues.toml", "args")
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item):
-    """Starts the servers first. A client that another fixture creates before them would call AWS."""
-    order = {"tercet_session": -2, "tercet": -1}
-    getattr(item, "fixturenames", []).sort(key=lambda name: order.get(name, 0))
+def pytest_load_initial_conftests(early_config):
+    if not early_config.getini("tercet"):
+        return
 
+    server = _start_server(early_config)
+    early_config.stash[SERVER] = server
+    early_config.add_cleanup(server.stop)
 
-def _point_at(server, patch):
+    patch = pytest.MonkeyPatch()
+    early_config.add_cleanup(patch.undo)
     for name in OTHER_CREDENTIALS:
         patch.delenv(name, raising=False)
-    for name, value in server.environment.items():
+    for name, value in {**NO_OTHER_SOURCES, **server.environment}.items():
         patch.setenv(name, value)
 
 
-@contextlib.contextmanager
-def _serve(config):
+def _start_server(config):
     with contextlib.suppress(metadata.PackageNotFoundError):
         if [int(part) for part in metadata.version("botocore").split(".")[:2]] < OLDEST_BOTOCORE:
-            pytest.fail("the fixtures of Tercet need boto3 1.28 or later", pytrace=False)
+            raise pytest.UsageError("Tercet's test server needs boto3 1.28 or later")
+
     with pytest.MonkeyPatch.context() as patch:
         # Paths in the arguments are relative to the project, from wherever pytest is run.
         patch.chdir(config.rootpath)
-        server = Server(*config.getini("tercet_args"))
-    with server, pytest.MonkeyPatch.context() as patch:
-        _point_at(server, patch)
-        # boto3's default session keeps the credentials of its first use.
-        if "boto3" in sys.modules:
-            patch.setattr("boto3.DEFAULT_SESSION", None)
         try:
-            yield server
-        finally:
-            if "boto3" in sys.modules:
-                sys.modules["boto3"].DEFAULT_SESSION = None
+            return Server(*config.getini("tercet_args"))
+        except RuntimeError as error:
+            raise pytest.UsageError(str(error)) from None
 
 
 @pytest.fixture
 def tercet(pytestconfig):
-    """A new, empty server for this test. New clients of boto3 for SQS and SNS talk to it."""
-    with _serve(pytestconfig) as server:
-        yield server
+    """The test server, emptied for this test."""
+    if SERVER not in pytestconfig.stash:
+        pytest.fail("the fixture tercet needs `tercet = true` in the settings of pytest", pytrace=False)
 
-
-@pytest.fixture(scope="session")
-def tercet_session(pytestconfig):
-    """As `tercet`, but one server for all tests. Its `reset()` empties it."""
-    with _serve(pytestconfig) as server:
-        yield server
+    server = pytestconfig.stash[SERVER]
+    server.reset()
+    return server
 
 
 @pytest.fixture(autouse=True)
-def _tercet_session_environment(request):
-    """Sets the variables again. If the server started during a test, that test's end has reset them."""
-    with pytest.MonkeyPatch.context() as patch:
-        if "tercet_session" in request.fixturenames and "tercet" not in request.fixturenames:
-            _point_at(request.getfixturevalue("tercet_session"), patch)
-        yield
+def _tercet_first(request):
+    """Empties the server before the test's other fixtures create their queues."""
+    if "tercet" in request.fixturenames:
+        request.getfixturevalue("tercet")

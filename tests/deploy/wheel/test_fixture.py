@@ -26,8 +26,20 @@ def test_each_test_has_only_the_declared_queues(tercet):
     assert b"declared" in listed
 
 
-def test_other_tests_keep_their_environment():
-    assert "AWS_ENDPOINT_URL_SQS" not in os.environ and boto3.DEFAULT_SESSION is None
+@pytest.mark.parametrize("_", range(2))
+def test_a_client_that_was_made_at_import_talks_to_the_server(tercet, imported_client, _):
+    assert imported_client.meta.endpoint_url == tercet.endpoint_url
+    imported_client.purge_queue(QueueUrl="declared")
+
+
+def test_no_test_has_real_credentials():
+    assert boto3.Session().get_credentials().access_key == "AKIDlocal"
+    assert os.environ["AWS_SHARED_CREDENTIALS_FILE"] == os.devnull
+
+
+def test_a_project_has_to_opt_in():
+    command = [sys.executable, "-m", "pytest", "-o", "tercet=false", f"{__file__}::test_an_order_arrives"]
+    assert "needs `tercet = true`" in subprocess.run(command, stdout=subprocess.PIPE, text=True).stdout
 
 
 def test_a_server_ends_with_its_block():
@@ -43,12 +55,12 @@ def test_a_failed_start_gives_the_reason():
 
 
 @pytest.fixture
-def sqs():
-    return boto3.client("sqs")
+def queue():
+    return boto3.client("sqs").create_queue(QueueName="early")["QueueUrl"]
 
 
-def test_the_order_of_fixtures_does_not_matter(sqs, tercet):
-    assert sqs.meta.endpoint_url == tercet.endpoint_url
+def test_the_order_of_fixtures_does_not_matter(queue, tercet):
+    assert queue in boto3.client("sqs").list_queues()["QueueUrls"]
 
 
 def test_a_server_ends_when_its_process_is_killed():
@@ -58,17 +70,6 @@ def test_a_server_ends_when_its_process_is_killed():
         for _ in range(300):
             socket.create_connection(address.strip().split(":")).close()
             time.sleep(0.1)
-
-
-def test_the_server_of_the_session_can_start_within_a_test(tercet, request):
-    request.getfixturevalue("tercet_session")
-
-
-@pytest.mark.parametrize("count", [2, 3])
-def test_the_server_of_the_session_keeps_its_queues(tercet_session, count):
-    sqs = boto3.client("sqs")
-    sqs.create_queue(QueueName=f"queue-{count}")
-    assert len(sqs.list_queues()["QueueUrls"]) == count
 
 
 def test_a_reset_empties_the_server_and_sets_its_clock_back(tercet):
