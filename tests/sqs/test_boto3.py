@@ -181,6 +181,8 @@ class Messages(Case):
         self.assertEqual((changed["Successful"], counts(url)), ([{"Id": "1"}], [1, 1, 0]))
         deleted = sqs.delete_message_batch(QueueUrl=url, Entries=entries)
         self.assertEqual([entry["Code"] for entry in deleted["Failed"]], ["ReceiptHandleIsInvalid"])
+        late = sqs.change_message_visibility_batch(QueueUrl=url, Entries=release[1:])
+        self.assertEqual([entry["Code"] for entry in late["Failed"]], ["ReceiptHandleIsInvalid"])
         self.assertEqual(counts(url), [0, 0, 0])
         self.refused("EmptyBatchRequest", "", sqs.send_message_batch, QueueUrl=url, Entries=[])
 

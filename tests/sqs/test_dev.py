@@ -72,6 +72,30 @@ class Clock(Case):
         described = json.loads(command("queue", "describe", name_of(url), "-o", "json"))
         self.assertGreaterEqual(described["oldest_ms"], 2 * 86_400_000)
 
+    def test_a_running_worker_outlasts_resets_and_gets_each_daily_run(self):
+        url = sqs.get_queue_url(QueueName="declared")["QueueUrl"]
+        handled = []
+
+        def work():
+            while "stop" not in handled:
+                for message in receive(url, WaitTimeSeconds=20):
+                    time.sleep(0.05)
+                    delete(url, message)
+                    handled.append(message["Body"])
+
+        worker = self.enterContext(ThreadPoolExecutor()).submit(work)
+        try:
+            for _ in range(3):
+                control("reset")
+            send(url, "start")
+            self.eventually(lambda: handled, ["start"])
+            command("schedule", "create", "declared", "daily", "--cron", "@daily", "--body", "<tercet.due-at>")
+            advance("30d")
+        finally:
+            send(url, "stop")
+        worker.result()
+        self.assertEqual(len(set(handled) - {"start", "stop"}), 30)
+
     def test_a_waiting_long_poll_gets_what_becomes_due(self):
         url = create()
         send(url, "a", DelaySeconds=900)

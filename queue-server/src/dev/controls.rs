@@ -71,7 +71,7 @@ impl Controls {
                     // The test has given up, and the next one must not wait.
                     () = reply.closed() => continue,
                 },
-                Control::Reset => self.reset(service, &prepare).await,
+                Control::Reset => service.resets().run(self.reset(service, &prepare)).await,
             };
             let answer = result.map(|()| (StatusCode::OK, Json(json!({"now": now(service)}))));
             let _ = reply.send(answer.unwrap_or_else(|error| error));
@@ -99,7 +99,7 @@ async fn advance(service: &QueueService, by: Duration) -> Result<(), Answer> {
         let reason = format!(
             "the clock has only reached {} within a minute: too much was due on the way, such as \
              the runs of a frequent schedule or the retries for a missing or full queue, or an HTTP \
-             subscriber does not answer",
+             subscriber or a worker is slow",
             now(service)
         );
         error(StatusCode::UNPROCESSABLE_ENTITY, &reason)

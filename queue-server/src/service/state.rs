@@ -16,6 +16,7 @@ use crate::service::parts::mergers::Mergers;
 use crate::service::parts::name_locks::NameLocks;
 use crate::service::parts::problem_list::{ProblemList, ShardScans};
 use crate::service::parts::reached_limits::ReachedLimits;
+use crate::service::parts::resets::Resets;
 use crate::service::parts::router::Router;
 use crate::service::parts::taps::Taps;
 use crate::service::parts::waiters::Waiters;
@@ -47,6 +48,7 @@ struct Parts {
     request_durations: RequestDurations,
     load_shedder: LoadShedder,
     duplicates: OnceLock<Duplicates>,
+    resets: Resets,
 }
 
 impl QueueService {
@@ -55,6 +57,7 @@ impl QueueService {
             waiters: Arc::default(),
             mergers: Mergers::default(),
             duplicates: OnceLock::new(),
+            resets: Resets::default(),
             name_locks: NameLocks::default(),
             matchers: Matchers::new(Arc::clone(&node.pool)),
             reached_limits: ReachedLimits::default(),
@@ -109,6 +112,10 @@ impl QueueService {
     /// From now on some deleted messages come again. It is only for `tercet dev --chaos`.
     pub(crate) fn make_duplicates(&self, seed: u64) {
         self.parts.duplicates.get_or_init(|| Duplicates::new(seed));
+    }
+
+    pub(crate) fn resets(&self) -> &Resets {
+        &self.parts.resets
     }
 
     pub(super) fn duplicates(&self) -> Option<&Duplicates> {

@@ -1,6 +1,8 @@
 //! What only `tercet dev` does: it moves its clock, and empties itself. It is a single node, so it leads
 //! every shard.
 
+mod workers;
+
 use std::time::Duration;
 
 use tercet_machine::{RequestId, TimestampMs};
@@ -11,6 +13,7 @@ use tercet_replica::RaftGroup;
 use tercet_runtime::run_in_place;
 use tokio::time::sleep;
 
+use self::workers::Workers;
 use crate::service::access::caller::{Caller, DEV_CALLER, Origin};
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::messages::schedules::run_due_schedules;
@@ -28,10 +31,15 @@ pub(crate) async fn advance_clock(service: &QueueService, by_ms: u64) {
     let clock = service.node().replica().clock();
     // The graphs and the list of problems must see that the time has passed.
     run_in_place(|| sample_now(service.node(), 0));
+
+    let mut workers = Workers::new(service);
     let mut left_ms = by_ms;
     loop {
         let finished_until = TimestampMs(clock.now_ms().saturating_sub(ROUNDING_MS));
         finish_due_work(service).await;
+        if workers.wait(service).await {
+            finish_due_work(service).await;
+        }
         if left_ms == 0 {
             break;
         }
@@ -101,9 +109,7 @@ pub(crate) async fn reset(service: &QueueService) -> ServiceResult<()> {
     service.duplicates().iter().for_each(|duplicates| duplicates.restart());
     service.node().replica().clock().set_advance_ms(0);
     directory.catch_up_with_clock().await;
-    for shard in service.node().shards() {
-        shard.catch_up_with_clock().await;
-    }
+    finish_due_work(service).await;
     Ok(())
 }
 

@@ -327,3 +327,13 @@ fn a_rolling_restart_behind_the_documented_haproxy_ends_no_celery_worker() {
     celery.close_stdin();
     celery.finish();
 }
+
+#[cfg(feature = "slow")]
+#[test]
+fn celery_keeps_working_while_a_producer_uses_up_the_rate_of_its_key() {
+    let node = SingleNode::with_local_key(&["--key-rate", "10"]).wait_until_ready();
+    let folder = tercet_tests::local::temp_dir();
+    let mut celery = program(&install("tests/sqs/venv"), "throttled_celery.py");
+    let url = format!("http://{}", node.http);
+    ClientProcess::start_with_url(folder.path(), "celery", &url, &mut celery).finish();
+}

@@ -41,8 +41,11 @@ pub(super) async fn render(service: &QueueService) -> String {
     add_health_metrics(&mut page, &health, &problems);
     let help = "Duration of the requests that clients sent to this node";
     page.register("request_duration_seconds", help, service.request_durations().0.clone());
-    let help = "Calls that this node refused because of overload";
+    let help = "Calls that this node refused or delayed because of overload";
     page.counter("requests_shed", help, service.load_shedder().shed_calls());
+    let help =
+        "Receives and deletes of SQS that waited because of overload or a key pair's rate limit";
+    page.counter("requests_delayed", help, service.load_shedder().delayed_calls());
     let help = "RSA signatures that this node has made for notifications of SNS";
     page.counter("notification_signatures", help, node.notifier.signature_count());
     let names =

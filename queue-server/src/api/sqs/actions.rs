@@ -56,6 +56,10 @@ pub(super) struct SqsCall<'a> {
     /// The key id in the signature. A server that accepts any key has not checked it.
     pub(super) key_id: &'a str,
     pub(super) chaos: Option<&'a Chaos>,
+    /// How long it has waited for its turn.
+    pub(super) throttled_for: Duration,
+    /// How often a test server was reset before the call began.
+    pub(super) earlier_resets: u64,
 }
 
 /// A running action. Each has a box of its own size, so the frequent ones use little memory.
@@ -131,7 +135,7 @@ impl SqsCall<'_> {
 
     /// The name of the queue: the last segment of `url` or, without one, of the request's path.
     /// The host and the account in the URL are ignored.
-    fn queue_name<'a>(&'a self, url: Option<&'a str>) -> SqsResult<&'a str> {
+    pub(super) fn queue_name<'a>(&'a self, url: Option<&'a str>) -> SqsResult<&'a str> {
         let url =
             url.filter(|url| !url.is_empty()).or_else(|| queue_in_path(self.parts.uri.path()));
         let url = url.ok_or_else(|| SqsError::missing("QueueUrl"))?;

@@ -16,7 +16,6 @@ use tercet_queue_core::is_fifo;
 use super::actions::{ActionFuture, SqsCall};
 use super::errors::{SqsErrorKind, SqsResult};
 use super::response::EncodedResponse;
-use super::signature::header;
 use crate::service::{self, ServiceResult};
 
 /// One of this many short polls is empty.
@@ -56,7 +55,7 @@ impl Chaos {
     }
 
     /// Runs an action, or lets it fail. The retries of an SDK succeed, so code that relies on them
-    /// passes with each seed.
+    /// passes with each seed. So do the calls of a client without retries, such as the polls of Celery.
     pub(super) async fn run(
         &self,
         call: &SqsCall<'_>,
@@ -65,9 +64,7 @@ impl Chaos {
         let is_receive = call.action == "ReceiveMessage";
         let prefixes = ["SendMessage", "DeleteMessage", "ChangeMessageVisibility", "Publish"];
         let is_about_messages = is_receive || prefixes.iter().any(|it| call.action.starts_with(it));
-        let is_retry =
-            !header(call.parts, "amz-sdk-request").is_empty() && !call.is_first_attempt();
-        if !is_about_messages || is_retry || !self.happens(FAILURE_ODDS) {
+        if !is_about_messages || !call.is_first_attempt() || !self.happens(FAILURE_ODDS) {
             return action.await;
         }
         let failures = [Failure::Throttled, Failure::Unavailable, Failure::Internal];

@@ -111,7 +111,8 @@ impl SqsErrorKind {
             Self::ResourceNotFound => "NotFound",
             Self::AccessDenied => "AuthorizationError",
             Self::TooManyTags => "TagLimitExceeded",
-            Self::RequestThrottled => "Throttled",
+            // SNS documents "Throttled", which Go's SDK does not retry. Source: amzn/smoke-aws#149.
+            Self::RequestThrottled => "Throttling",
             Self::InternalFailure => "InternalError",
             _ => self.query_code().trim_start_matches("AWS.SimpleQueueService."),
         }

@@ -1,7 +1,7 @@
 //! The APIs of Amazon SQS and SNS, and two actions of STS, for unmodified AWS clients.
 //!
 //! ```text
-//!  request ─> key id, time ─> body ─> signature ─> rate limit ─> JSON or query ─> typed parameters
+//!  request ─> key id, time ─> body ─> signature ─> JSON or query ─> throttling ─> typed parameters
 //!                                                                                      │
 //!  JSON or XML <── typed result or error <── service <── permission, validation <── action
 //! ```
@@ -33,6 +33,7 @@ mod sns;
 mod tags;
 #[cfg(test)]
 mod tests;
+mod throttling;
 mod web_identity;
 
 use std::borrow::Cow;
@@ -58,6 +59,7 @@ use self::actions::{CALL_TIMEOUT, SqsCall, is_label, queue_in_path};
 pub(crate) use self::chaos::Chaos;
 use self::errors::{SqsError, SqsErrorKind, SqsResult};
 use self::queue_attributes::MAX_MESSAGE_BYTES;
+use self::receive::ReceiveResult;
 use self::request::{EncodedParams, FormPairs, has_parameter, parse_form, query_tree};
 use self::response::{EncodedResponse, SqsProtocol};
 use self::signature::{ALGORITHM, BodyHash, SigV4, check_time, forwarded, header};
@@ -250,35 +252,28 @@ impl Sqs {
         let session = claimed.as_ref().ok().and_then(|claimed| Session::claimed_by(claimed.token));
         let claimed_name = session.as_ref().map_or(key_id, |session| &session.role);
         let claimed_name = if self.keys.accepts_any_key() { DEV_CALLER } else { claimed_name };
-        if is_json && shedder.sheds(claimed_name, CallClass::of_action(target)) {
+        let class = CallClass::of_action(target);
+        if is_json && class == CallClass::Other && shedder.sheds(claimed_name, class) {
             exchange.is_body_read = self.buffers.discard(body).boxed().await;
             shedder.hold_refusal(claimed_name).boxed().await;
             return Err(SqsErrorKind::RequestThrottled.because(OVERLOADED));
         }
+
+        let earlier_resets = self.service.resets().wait_until_done().await;
         let AdmittedBody { caller, bytes, hash, mut permit } =
             self.admit(exchange, claimed, body).await?;
         let body_bytes = bytes.len();
         let (action, params) = if is_json {
-            (target.into(), EncodedParams::Json(bytes))
+            (Cow::Borrowed(target), EncodedParams::Json(bytes))
         } else {
-            let mut tree = query_tree([query.clone(), parse_form(&{ bytes })?].concat())?;
-            let version = tree.get("Version").and_then(Value::as_str).unwrap_or_default();
-            exchange.protocol = exchange.protocol.for_service(version);
-            match tree.remove("Action") {
-                Some(Value::String(action)) if !action.is_empty() => {
-                    (Cow::Owned(action), EncodedParams::Query(tree))
-                }
-                _ => return Err(SqsErrorKind::MissingAction.because("The request has no Action.")),
-            }
+            let (action, params) = decode_query(exchange, &{ bytes }).or_else(|error| {
+                // An invalid call counts too.
+                caller.count_call()?;
+                Err(error)
+            })?;
+            (Cow::Owned(action), params)
         };
-        if !is_json && shedder.sheds(caller.name(), CallClass::of_action(&action)) {
-            // Held sends must leave the key pair's budget to its deletes.
-            drop((params, permit));
-            shedder.hold_refusal(caller.name()).boxed().await;
-            return Err(SqsErrorKind::RequestThrottled.because(OVERLOADED));
-        }
-        // A receive counts itself, unless it is a long poll.
-        let _running = (action != "ReceiveMessage").then(|| shedder.begin(&caller));
+
         if action == "ReceiveMessage" && body_bytes > MAX_HTTP_LONG_POLL_BYTES {
             return Err(SqsError::invalid(format!(
                 "A ReceiveMessage request can have at most {MAX_HTTP_LONG_POLL_BYTES} bytes."
@@ -291,7 +286,8 @@ impl Sqs {
         if !matches!(parts.method, Method::GET | Method::POST) {
             return Err(SqsErrorKind::UnsupportedOperation.because("Use GET or POST."));
         }
-        let call = SqsCall {
+
+        let mut call = SqsCall {
             service: &self.service,
             caller: &caller,
             action: &action,
@@ -303,7 +299,15 @@ impl Sqs {
             region: region.unwrap_or(DEFAULT_REGION),
             key_id,
             chaos: self.chaos.as_deref(),
+            throttled_for: Duration::ZERO,
+            earlier_resets,
         };
+        let Some((params, _permit)) = call.throttle(params, permit).await? else {
+            return Ok(call.encode(&ReceiveResult::default()));
+        };
+
+        // A receive counts itself, unless it is a long poll.
+        let _running = (action != "ReceiveMessage").then(|| shedder.begin(&caller));
         let action = match call.protocol {
             SqsProtocol::Sns => call.run_sns(params),
             SqsProtocol::Sts => return call.run_sts(),
@@ -319,7 +323,7 @@ impl Sqs {
             .await
     }
 
-    /// Reads the body, authenticates the caller, and applies the limits of its key pair.
+    /// Reads the body, authenticates the caller, and charges the request to its key pair.
     async fn admit(
         &self,
         exchange: &mut Exchange<'_>,
@@ -357,7 +361,6 @@ impl Sqs {
         let permit = self.budgets.requests(&caller).hold(bytes.len() + head_bytes(parts));
         let permit = permit
             .ok_or_else(|| SqsErrorKind::RequestThrottled.because(REQUEST_BUDGET_EXHAUSTED))?;
-        caller.count_call()?;
         Ok(AdmittedBody { caller, bytes, hash, permit })
     }
 
@@ -472,6 +475,20 @@ impl Sqs {
 
 fn or_unspecified(address: Option<IpAddr>) -> IpAddr {
     address.unwrap_or(Ipv4Addr::UNSPECIFIED.into())
+}
+
+/// Returns the action and the parameters of a call in the query protocol, and notes its dialect.
+fn decode_query(exchange: &mut Exchange<'_>, body: &[u8]) -> SqsResult<(String, EncodedParams)> {
+    let mut tree = query_tree([exchange.query.clone(), parse_form(body)?].concat())?;
+    let version = tree.get("Version").and_then(Value::as_str).unwrap_or_default();
+    exchange.protocol = exchange.protocol.for_service(version);
+
+    match tree.remove("Action") {
+        Some(Value::String(action)) if !action.is_empty() => {
+            Ok((action, EncodedParams::Query(tree)))
+        }
+        _ => Err(SqsErrorKind::MissingAction.because("The request has no Action.")),
+    }
 }
 
 fn body_error(error: BodyError) -> SqsError {

@@ -38,7 +38,15 @@ pub(super) struct ReceiveParams {
     receive_request_attempt_id: Text,
 }
 
-#[derive(Serialize)]
+impl ReceiveParams {
+    pub(super) fn wait_ms(&self) -> SqsResult<Option<u32>> {
+        let reason = "Must be >= 0 and <= 20, if provided.";
+        let seconds = self.wait_time_seconds.within("WaitTimeSeconds", 0..=MAX_WAIT_S, reason)?;
+        Ok(seconds.map(|seconds| seconds * 1_000))
+    }
+}
+
+#[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct ReceiveResult {
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -93,18 +101,13 @@ impl SqsCall<'_> {
             .within("MaxNumberOfMessages", 1..=MAX_RECEIVED_MESSAGES, reason)?
             .unwrap_or(1);
         let lease_ms = parse_visibility_ms(&params.visibility_timeout)?;
-        let reason = "Must be >= 0 and <= 20, if provided.";
-        let wait_ms = params
-            .wait_time_seconds
-            .within("WaitTimeSeconds", 0..=MAX_WAIT_S, reason)?
-            .map(|s| s * 1_000);
+        let wait_ms = self.wait_left_ms(queue, params.wait_ms()?);
         let attempt_id = if is_fifo(queue) {
             parse_token(&params.receive_request_attempt_id, "ReceiveRequestAttemptId")?
         } else {
             None
         };
-        let is_short_poll =
-            wait_ms.or_else(|| service::local_default_wait_s(self.service, queue)) == Some(0);
+        let is_short_poll = wait_ms.or_else(|| self.default_wait_ms(queue)) == Some(0);
         let _running = is_short_poll.then(|| self.service.load_shedder().begin(self.caller));
         let request = || ReceiveRequest {
             request: None,
@@ -116,6 +119,7 @@ impl SqsCall<'_> {
             first_attempt: attempt_id.is_none() && self.is_first_attempt(),
             ..ReceiveRequest::default()
         };
+
         let received = match self.chaos {
             None => self.receive_with_retries(request).await,
             Some(chaos) => chaos.receive(self, request(), is_short_poll).boxed().await,
@@ -123,6 +127,7 @@ impl SqsCall<'_> {
         let mut messages = match received {
             // At the limit of messages in flight, a FIFO queue returns none instead of an error.
             Err(error) if is_fifo(queue) && error.is_refusal(Refusal::TooManyLeased) => Vec::new(),
+            Err(_) if self.service.resets().count() != self.earlier_resets => Vec::new(),
             received => received?,
         };
         if messages.iter().any(|message| message.published.is_some()) {
@@ -141,6 +146,26 @@ impl SqsCall<'_> {
             self.received_message(queue, message, &system_attribute_names, &attribute_names)
         };
         Ok(ReceiveResult { messages: messages.into_iter().map(convert).collect() })
+    }
+
+    /// The queue's wait time, if this node knows it.
+    pub(super) fn default_wait_ms(&self, queue: &str) -> Option<u32> {
+        service::local_default_wait_s(self.service, queue).map(|seconds| seconds * 1_000)
+    }
+
+    /// Takes the time of the throttling off the wait. A long poll stays one, because limits refuse short ones.
+    fn wait_left_ms(&self, queue: &str, given_ms: Option<u32>) -> Option<u32> {
+        if self.throttled_for.is_zero() {
+            return given_ms;
+        }
+
+        let wait_ms = given_ms.or_else(|| self.default_wait_ms(queue))?;
+        if wait_ms == 0 {
+            return Some(0);
+        }
+
+        let waited_ms = u32::try_from(self.throttled_for.as_millis()).unwrap_or(u32::MAX);
+        Some(wait_ms.saturating_sub(waited_ms).max(1))
     }
 
     /// Retries a receive that fails, for example during a change of leader. An AWS SDK would retry

@@ -60,6 +60,7 @@ fn too_many_values() -> SqsError {
 }
 
 /// The parameters of a call, as they have arrived.
+#[derive(Clone)]
 pub(super) enum EncodedParams {
     Json(Bytes),
     Query(Map<String, Value>),

@@ -142,7 +142,7 @@ impl SqsProtocol {
         };
         let query_error = (self == Self::Json).then(|| format!("{code};{fault}"));
         let is_throttled = self == Self::Sns && kind == SqsErrorKind::RequestThrottled;
-        let status = if is_throttled { StatusCode::TOO_MANY_REQUESTS } else { kind.status() };
+        let status = if is_throttled { StatusCode::BAD_REQUEST } else { kind.status() };
         EncodedResponse { status, content_type, query_error, body: body.into() }
     }
 

@@ -86,7 +86,7 @@ impl SqsCall<'_> {
             self.settle(queue, settlements).await?
         };
         let merge =
-            |settlement, result: ReceiptResult| to_sqs_result(queue, &settlement, result.refusal);
+            |settlement, result: ReceiptResult| to_entry_result(queue, &settlement, result.refusal);
         Ok(ids.result(merge_results(entries, results, merge)))
     }
 }
@@ -104,6 +104,18 @@ fn parse_visibility_change(params: &SettleParams, queue: &str) -> SqsResult<Sett
     let lease_ms = parse_visibility_ms(&params.visibility_timeout)?
         .ok_or_else(|| SqsError::missing("VisibilityTimeout"))?;
     Ok(Settlement::set_lease(handle, lease_ms))
+}
+
+/// In a batch, AWS has another code for a message that is gone. Source: the recordings of the Go CDK,
+/// whose workers stop at any other.
+fn to_entry_result(queue: &str, settlement: &Settlement, refusal: u32) -> SqsResult<()> {
+    let mut result = to_sqs_result(queue, settlement, refusal);
+    if let Err(error) = &mut result
+        && refusal_of(refusal) == Some(Refusal::MessageMissing)
+    {
+        error.kind = SqsErrorKind::ReceiptHandleIsInvalid;
+    }
+    result
 }
 
 /// Converts the refusal number of one settlement (0 for success) to SQS's result. As at AWS, most

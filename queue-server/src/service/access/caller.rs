@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tercet_machine::key_hash;
 use tercet_proto::queue::v1::NameScope;
@@ -116,6 +117,12 @@ impl Caller {
     pub(crate) fn count_call(&self) -> ServiceResult<()> {
         let Some(key) = &self.key else { return Ok(()) };
         key.keys.count_call(&self.name)
+    }
+
+    /// As [`Self::count_call`], but waits for up to `max_wait`. Returns whether the call may run.
+    pub(crate) async fn take_turn(&self, max_wait: Duration) -> bool {
+        let Some(key) = &self.key else { return true };
+        key.keys.take_turn(&self.name, max_wait).await
     }
 
     /// Returns `None` for a caller without a key pair. Refuses: `KeyWrong`.

@@ -70,9 +70,10 @@ impl<'a> Rights<'a> {
     /// Whether the creator of a flow has certainly lost its permissions. Errors: `NotApplied` while
     /// this node cannot read its directory, for example during a repair.
     pub(crate) fn is_revoked(self, flow: &Flow<'_>) -> ServiceResult<bool> {
-        let is_allowed = self.check(flow.creator, &needed_for(flow));
-        let unreadable = || ServiceError::not_applied("this node cannot read the key pairs now");
-        Ok(!is_allowed.ok_or_else(unreadable)?)
+        match self.check(flow.creator, &needed_for(flow)) {
+            Some(is_allowed) => Ok(!is_allowed),
+            None => Err(ServiceError::not_applied("this node cannot read the key pairs now")),
+        }
     }
 
     /// Whether the creator of a redrive could start it again, for a message that moves to `target`. For one

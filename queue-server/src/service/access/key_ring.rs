@@ -119,6 +119,11 @@ impl KeyRing {
         })
     }
 
+    /// See [`RateLimits::take_turn`].
+    pub(in crate::service) async fn take_turn(&self, id: &Arc<str>, max_wait: Duration) -> bool {
+        self.rate_limits.take_turn(id, max_wait).await
+    }
+
     /// Passes a key pair to `inspect`, with the current time.
     fn with_pair<T>(
         &self,

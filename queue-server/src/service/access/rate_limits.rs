@@ -1,81 +1,182 @@
 //! How many calls one key pair may make in a second at this node, over all protocols.
+//!
+//! This is the generic cell rate algorithm, with reservations, which `governor` lacks. A consumer may reserve a
+//! turn instead of being refused. While other calls are refused, the turns take only half of the rate.
+//! So neither a producer nor an idle consumer can starve the other.
 
-use std::num::NonZeroU32;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use governor::clock::{Clock, DefaultClock};
-use governor::middleware::NoOpMiddleware;
-use governor::state::keyed::HashMapStateStore;
-use governor::{Quota, RateLimiter};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tercet_queue_directory::limits::MAX_KEY_PAIRS;
+use tokio::time::{Instant, sleep_until};
 
 /// Entries of idle key pairs are removed above this count.
 const MAX_ENTRIES: usize = 2 * MAX_KEY_PAIRS;
+/// After an idle period, the calls of this time may arrive at once.
+const BURST: Duration = Duration::from_secs(1);
+/// A refused call keeps its half of the rate for this long, which covers the backoff of an SDK.
+const SHARING_TIME: Duration = Duration::from_secs(30);
 
-type KeyPairLimiter<C> =
-    RateLimiter<Arc<str>, HashMapStateStore<Arc<str>>, C, NoOpMiddleware<<C as Clock>::Instant>>;
+/// The rate limits of all key pairs.
+pub(crate) struct RateLimits {
+    /// The time that one call costs. It is zero without a limit.
+    interval: Duration,
+    buckets: Mutex<BTreeMap<Arc<str>, Bucket>>,
+}
 
-/// The rate limits of all key pairs. After an idle period, one second's calls may arrive at once.
-pub(crate) struct RateLimits<C: Clock = DefaultClock>(Option<KeyPairLimiter<C>>);
+struct Bucket {
+    /// When the calls so far are paid for.
+    full_at: Instant,
+    next_turn: Instant,
+    shared_until: Instant,
+}
 
-impl<C: Clock + Default> RateLimits<C> {
+impl Bucket {
+    /// The time until a call is within the rate.
+    fn wait(&self, now: Instant, interval: Duration) -> Duration {
+        (self.full_at + interval).saturating_duration_since(now + BURST)
+    }
+
+    fn charge(&mut self, now: Instant, interval: Duration) {
+        self.full_at = self.full_at.max(now) + interval;
+    }
+}
+
+impl RateLimits {
     /// 0 = unlimited.
     pub(crate) fn new(calls_per_s: u32) -> Self {
-        let quota = NonZeroU32::new(calls_per_s).map(Quota::per_second);
-        Self(quota.map(|quota| RateLimiter::new(quota, HashMapStateStore::default(), C::default())))
+        let interval = Duration::from_secs(1).checked_div(calls_per_s).unwrap_or_default();
+        Self { interval, buckets: Mutex::default() }
     }
 
     /// Counts a call of the key pair `id`. If the rate is exceeded, the error is the time until the
     /// next call is allowed.
     pub(crate) fn count_call(&self, id: &Arc<str>) -> Result<(), Duration> {
-        let Some(limiter) = &self.0 else { return Ok(()) };
-        if limiter.len() > MAX_ENTRIES {
-            limiter.retain_recent();
+        if self.interval.is_zero() {
+            return Ok(());
         }
-        limiter.check_key(id).map_err(|refused| refused.wait_time_from(limiter.clock().now()))
+
+        let now = Instant::now();
+        let mut bucket = self.bucket(id, now);
+        let wait = bucket.wait(now, self.interval);
+        if !wait.is_zero() {
+            bucket.shared_until = now + SHARING_TIME;
+            return Err(wait);
+        }
+
+        bucket.charge(now, self.interval);
+        Ok(())
+    }
+
+    /// Waits for the turn of a consumer's call, and counts it. Returns `false` at once if that would take
+    /// longer than `max_wait`.
+    pub(crate) async fn take_turn(&self, id: &Arc<str>, max_wait: Duration) -> bool {
+        if self.interval.is_zero() {
+            return true;
+        }
+
+        let turn = {
+            let now = Instant::now();
+            let mut bucket = self.bucket(id, now);
+            let turn = bucket.next_turn.max(now + bucket.wait(now, self.interval));
+            if turn == now {
+                bucket.charge(now, self.interval);
+                return true;
+            }
+            if turn > now + max_wait {
+                return false;
+            }
+
+            // A bucket that fills up shows that the others leave their half unused.
+            let is_used_up = bucket.full_at > now + BURST / 2;
+            let shares = if now < bucket.shared_until && is_used_up { 2 } else { 1 };
+            bucket.next_turn = turn + self.interval * shares;
+            turn
+        };
+
+        sleep_until(turn).await;
+        self.bucket(id, turn).charge(turn, self.interval);
+        true
+    }
+
+    fn bucket(&self, id: &Arc<str>, now: Instant) -> MappedMutexGuard<'_, Bucket> {
+        let mut buckets = self.buckets.lock();
+        if buckets.len() > MAX_ENTRIES {
+            buckets.retain(|_, bucket| bucket.full_at.max(bucket.next_turn) > now);
+        }
+
+        let full = Bucket { full_at: now, next_turn: now, shared_until: now };
+        MutexGuard::map(buckets, |buckets| buckets.entry(Arc::clone(id)).or_insert(full))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use governor::clock::FakeRelativeClock;
+    use tokio::time::{advance, sleep};
 
     use super::*;
 
-    #[test]
-    fn an_idle_key_pair_may_burst_for_one_second() {
-        let limits = RateLimits::<FakeRelativeClock>::new(10);
-        let clock = limits.0.as_ref().expect("a limit is set").clock();
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_key_pair_may_burst_for_one_second() {
+        let limits = RateLimits::new(10);
         let call = || limits.count_call(&Arc::from("AKIDx"));
         assert!((0..10).all(|_| call().is_ok()));
         assert_eq!(call(), Err(Duration::from_millis(100)));
         assert_eq!(limits.count_call(&Arc::from("AKIDy")), Ok(()), "each pair has its own limit");
-        clock.advance(Duration::from_millis(60));
+
+        advance(Duration::from_millis(60)).await;
         assert_eq!(call(), Err(Duration::from_millis(40)));
-        clock.advance(Duration::from_millis(40));
+        advance(Duration::from_millis(40)).await;
         assert_eq!((call(), call().is_err()), (Ok(()), true));
-        clock.advance(Duration::from_secs(600));
+
+        advance(Duration::from_secs(600)).await;
         let burst = (0..100).filter(|_| call().is_ok()).count();
         assert_eq!(burst, 10, "a longer pause does not allow a larger burst");
     }
 
-    #[test]
-    fn only_idle_key_pairs_are_removed() {
-        let limits = RateLimits::<FakeRelativeClock>::new(1);
-        let limiter = limits.0.as_ref().expect("a limit is set");
+    #[tokio::test(start_paused = true)]
+    async fn a_producer_and_a_consumer_that_never_pause_share_the_rate() {
+        let limits = RateLimits::new(10);
+        let id = Arc::from("AKIDx");
+        let end = Instant::now() + Duration::from_secs(20);
+
+        let mut sends = 0;
+        let produce = async {
+            while Instant::now() < end {
+                sends += usize::from(limits.count_call(&id).is_ok());
+                sleep(Duration::from_millis(7)).await;
+            }
+        };
+        let mut receives = 0;
+        let consume = async {
+            while Instant::now() < end {
+                assert!(limits.take_turn(&id, Duration::from_secs(1)).await);
+                receives += 1;
+            }
+        };
+        tokio::join!(produce, consume);
+
+        assert!(sends > 90 && receives > 90 && sends + receives <= 212, "{sends}, {receives}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_idle_key_pairs_are_removed() {
+        let limits = RateLimits::new(1);
         for number in 0..MAX_ENTRIES {
             assert_eq!(limits.count_call(&Arc::from(number.to_string())), Ok(()));
         }
-        limiter.clock().advance(Duration::from_secs(3));
+
+        advance(Duration::from_secs(3)).await;
         let call = || limits.count_call(&Arc::from("AKIDx"));
         assert_eq!((call(), call().is_err()), (Ok(()), true));
-        assert_eq!(limiter.len(), 1);
+        assert_eq!(limits.buckets.lock().len(), 1);
     }
 
     #[test]
     fn a_rate_of_zero_is_unlimited() {
-        let limits = RateLimits::<FakeRelativeClock>::new(0);
+        let limits = RateLimits::new(0);
         assert!((0..1_000).all(|_| limits.count_call(&Arc::from("AKIDx")).is_ok()));
     }
 }

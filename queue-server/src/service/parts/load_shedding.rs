@@ -30,7 +30,7 @@ pub(crate) const OVERLOADED: &str =
     "the server is overloaded and has not applied the call; retry later";
 
 /// The kinds of calls, in the order in which they are shed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallClass {
     /// Sends, and all calls that do not consume.
     Other,
@@ -66,6 +66,7 @@ pub(crate) struct LoadShedder {
     by_caller: RwLock<BTreeMap<String, CallerLoad>>,
     node: Arc<NodeLoad>,
     shed_calls: AtomicU64,
+    delayed_calls: AtomicU64,
 }
 
 struct CallerLoad {
@@ -128,6 +129,7 @@ impl LoadShedder {
             by_caller: RwLock::default(),
             node: Arc::default(),
             shed_calls: AtomicU64::default(),
+            delayed_calls: AtomicU64::default(),
         }
     }
 
@@ -147,13 +149,18 @@ impl LoadShedder {
 
     /// Whether to refuse a call of the caller with this name, which need not be proved yet.
     pub(crate) fn sheds(&self, caller: &str, class: CallClass) -> bool {
-        let is_shed = self.by_caller.read().get(caller).is_some_and(|load| {
-            load.team.is_at_least_average() && !load.calls.admits(class.max_wait())
-        });
+        let is_shed = self.is_overloaded(caller, class);
         if is_shed {
             self.shed_calls.fetch_add(1, Ordering::Relaxed);
         }
         is_shed
+    }
+
+    /// As [`Self::sheds`], for a call that was counted as shed already.
+    pub(crate) fn is_overloaded(&self, caller: &str, class: CallClass) -> bool {
+        self.by_caller.read().get(caller).is_some_and(|load| {
+            load.team.is_at_least_average() && !load.calls.admits(class.max_wait())
+        })
     }
 
     /// Waits before a call that was shed is refused, until it is its turn among its caller's refusals. Only for
@@ -196,6 +203,16 @@ impl LoadShedder {
             pair.patterns(Permission::Read).find_map(|pattern| teams.of(pattern)).map(str::to_owned)
         });
         team.ok().flatten().flatten().unwrap_or_else(|| caller.name().to_owned())
+    }
+
+    /// Counts a call that waits for its turn, because of an overload or of its key pair's rate limit.
+    pub(crate) fn count_delayed_call(&self) {
+        self.delayed_calls.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// How many of those there have been since the start.
+    pub(crate) fn delayed_calls(&self) -> u64 {
+        self.delayed_calls.load(Ordering::Relaxed)
     }
 
     /// The calls that were shed since the start.

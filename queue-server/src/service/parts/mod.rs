@@ -9,6 +9,7 @@ pub(super) mod peer_calls;
 pub(super) mod problem_list;
 pub(super) mod quotas;
 pub(super) mod reached_limits;
+pub(super) mod resets;
 pub(super) mod router;
 pub(super) mod taps;
 pub(super) mod tick_turns;

@@ -160,6 +160,11 @@ pub(in crate::service) struct Reservation<'a> {
 }
 
 impl Waiters {
+    /// Whether a receive of this queue is under way.
+    pub(in crate::service) fn has_any(&self, shard: ShardId, queue: QueueId) -> bool {
+        self.0.lock().contains_key(&(shard, queue))
+    }
+
     /// Makes the changes of a shard wake its waiters. Further calls for the shard have no effect.
     pub(in crate::service) fn listen_to(self: &Arc<Self>, shard: &RaftGroup<QueueMachine>) {
         shard.set_change_listener(|| {
