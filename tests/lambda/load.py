@@ -80,7 +80,7 @@ def send_and_kill(url, runner):
 def main():
     BOOKED.write_text("")
     url = sqs.create_queue(QueueName="orders", Attributes={"VisibilityTimeout": "2"})["QueueUrl"]
-    command = [os.environ["TERCET_PROGRAM"], "run", "orders", "--concurrency", "2", "--"]
+    command = [os.environ["TERCET_PROGRAM"], "run", "orders", "--concurrency", "2", "--timeout", "5s", "--"]
     runner = subprocess.Popen(command + prepare_handler(*sys.argv[1:]), stdout=sys.stderr)
     try:
         count = send_and_kill(url, runner)

@@ -18,6 +18,15 @@ def handler(event, context):
                 failures.append({"itemIdentifier": record["messageId"]})
             case "raise":
                 raise ValueError("it always fails")
+            case "back off" | "hurry" if is_first:
+                import boto3
+
+                boto3.client("sqs").change_message_visibility(
+                    QueueUrl=record["eventSourceARN"].split(":")[-1],
+                    ReceiptHandle=record["receiptHandle"],
+                    VisibilityTimeout=1 if record["body"] == "hurry" else 3_600,
+                )
+                raise ValueError("not now")
             case "crash" if is_first:
                 os._exit(1)
             case "hang" if is_first:

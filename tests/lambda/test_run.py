@@ -26,6 +26,11 @@ RUNTIME = ["--", sys.executable, "-m", "awslambdaric"]
 EMPTY = [0, 0, 0]
 
 
+def end_visibility_timeouts(seconds=40):
+    """By default, `tercet run` hides a message for 32 s."""
+    subprocess.check_output([os.environ["TERCET_PROGRAM"], "dev", "advance", f"{seconds}s"])
+
+
 class Run(Case):
     def setUp(self):
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
@@ -88,6 +93,8 @@ class Run(Case):
         for body in ["a", "fail", "b"]:
             send(url, body)
         self.start(url)
+        self.eventually(lambda: counts(url), [0, 1, 0])
+        end_visibility_timeouts()
         self.eventually(lambda: counts(url), EMPTY)
         self.assertEqual(self.batches(), [["a", "fail", "b"], ["fail"]])
 
@@ -96,9 +103,21 @@ class Run(Case):
         for body, group in [("a", "1"), ("fail", "1"), ("b", "1"), ("c", "2")]:
             send(url, body, MessageGroupId=group)
         self.start(url)
+        self.eventually(lambda: counts(url), [0, 2, 0])
+        end_visibility_timeouts()
         self.eventually(lambda: counts(url), EMPTY)
         first, *later = self.batches()
         self.assertEqual((sorted(first), sum(later, [])), (["a", "b", "c", "fail"], ["fail", "b"]))
+
+    def test_a_wait_that_the_handler_sets_holds(self):
+        url = create(VisibilityTimeout=900)
+        self.start(url, "--batch-size", "1")
+        for body in ["back off", "hurry"]:
+            send(url, body)
+        self.eventually(self.batches, [["back off"], ["hurry"], ["hurry"]])
+        self.eventually(lambda: counts(url), [0, 1, 0])
+        end_visibility_timeouts(1_000)
+        self.assertEqual(counts(url), [0, 1, 0])
 
     def test_a_process_that_crashes_or_hangs_is_replaced(self):
         url = create(VisibilityTimeout=1)
@@ -113,10 +132,10 @@ class Run(Case):
 
     def test_backoff_and_dead_letters_come_from_the_queue(self):
         dead = create()
-        url = create(VisibilityTimeout=600, RedrivePolicy={"deadLetterTargetArn": arn(dead), "maxReceiveCount": 2})
+        url = create(VisibilityTimeout=1, RedrivePolicy={"deadLetterTargetArn": arn(dead), "maxReceiveCount": 2})
         sqs.tag_queue(QueueUrl=url, Tags={"tercet:backoff": "1s..1s"})
         send(url, "raise")
-        self.start(url)
+        self.start(url, "--timeout", "4s")
         self.eventually(lambda: bodies(receive(dead)), ["raise"])
         self.assertEqual(self.batches(), [["raise"], ["raise"]])
         self.assertIn("ValueError: it always fails", self.log())
@@ -132,8 +151,8 @@ class Run(Case):
         for _ in range(2):
             runner.terminate()
             time.sleep(0.05)
-        # Longer than the shortest visibility timeout that `tercet run` uses.
-        time.sleep(7)
+        # Longer than the queue's visibility timeout.
+        time.sleep(2)
         self.assertEqual((runner.poll(), counts(url)), (None, [1, 2, 0]))
         (self.folder / "go").touch()
         self.assertEqual((runner.wait(DEADLINE_S), counts(url)), (0, [1, 0, 0]))
@@ -173,8 +192,11 @@ class Run(Case):
                 requests.append((self.headers["X-Token"], sorted(record["body"] for record in records)))
                 failures = [{"itemIdentifier": it["messageId"]} for it in records if it["body"] == "fail"]
                 self.send_response(503 if len(requests) == 2 else 200)
+                if len(requests) == 3:
+                    self.send_header("X-Amz-Function-Error", "Unhandled")
                 self.end_headers()
-                self.wfile.write(json.dumps({"batchItemFailures": failures if len(requests) == 1 else []}).encode())
+                replies = {1: {"batchItemFailures": failures}, 4: {"errorType": "Error", "errorMessage": "thrown"}}
+                self.wfile.write(json.dumps(replies.get(len(requests))).encode())
 
         service = self.enterContext(HTTPServer(("127.0.0.1", 0), Service))
         threading.Thread(target=service.serve_forever, daemon=True).start()
@@ -182,9 +204,13 @@ class Run(Case):
         url = create(VisibilityTimeout=1)
         for body in ["a", "fail"]:
             send(url, body)
-        self.start(url, "--header", "X-Token: t", handler=["--url", f"http://127.0.0.1:{service.server_port}/"])
+        handler = ["--url", f"http://127.0.0.1:{service.server_port}/"]
+        self.start(url, "--timeout", "10m", "--header", "X-Token: t", handler=handler)
+        for attempts in range(1, 5):
+            self.eventually(lambda: (self.log().count("has failed") >= attempts, sum(counts(url)) < 2), (True, True))
+            end_visibility_timeouts(610)
         self.eventually(lambda: counts(url), EMPTY)
-        self.assertEqual(requests, [("t", ["a", "fail"]), ("t", ["fail"]), ("t", ["fail"])])
+        self.assertEqual(requests, [("t", ["a", "fail"])] + [("t", ["fail"])] * 4)
 
 
 if __name__ == "__main__":

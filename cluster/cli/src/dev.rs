@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use axum::http::{StatusCode, Uri};
+use axum::http::{Method, StatusCode, Uri};
 use bytes::Bytes;
 use clap::Subcommand;
 use rustix::process::Signal;
@@ -170,7 +170,7 @@ impl TestServer {
         crate::output::note(&format!("test server: {server}"));
         let url = parse_url(&format!("{server}/_tercet/{route}")).map_err(Error::call(server))?;
         let target = HttpTarget::new(url, Vec::new(), &[]).map_err(Error::Other)?;
-        let (status, body) = target.post(Bytes::new()).await.map_err(|reason| {
+        let (status, body) = target.send(Method::POST, Bytes::new()).await.map_err(|reason| {
             Error::Other(format!("{server} does not answer: {reason}; start it with: tercet dev"))
         })?;
         let answer: Value = serde_json::from_slice(&body).unwrap_or_default();

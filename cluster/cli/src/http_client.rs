@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use axum::http::header::HOST;
 use axum::http::uri::Authority;
-use axum::http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
+use axum::http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::TokioIo;
@@ -61,20 +61,21 @@ impl HttpTarget {
     }
 
     /// Posts JSON, and returns the response. It has no timeout.
-    pub(crate) async fn post(&self, body: Bytes) -> Result<(StatusCode, Bytes), String> {
-        self.send(Method::POST, body).await
+    pub(crate) async fn post(&self, body: Bytes) -> Result<Response<Bytes>, String> {
+        self.try_send(Method::POST, body).await.map_err(|error| error.to_string())
     }
 
-    /// The same with any method.
+    /// The same with any method, and without the headers of the response.
     pub(crate) async fn send(
         &self,
         method: Method,
         body: Bytes,
     ) -> Result<(StatusCode, Bytes), String> {
-        self.try_send(method, body).await.map_err(|error| error.to_string())
+        let response = self.try_send(method, body).await.map_err(|error| error.to_string())?;
+        Ok((response.status(), response.into_body()))
     }
 
-    async fn try_send(&self, method: Method, body: Bytes) -> Result<(StatusCode, Bytes), AnyError> {
+    async fn try_send(&self, method: Method, body: Bytes) -> Result<Response<Bytes>, AnyError> {
         let authority = self.url.authority().ok_or("the URL has no host")?;
         let path = self.url.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
         let mut request = Request::builder()
@@ -114,13 +115,13 @@ type AnyError = Box<dyn std::error::Error + Send + Sync>;
 async fn exchange(
     stream: Box<dyn Connection>,
     request: Request<Full<Bytes>>,
-) -> Result<(StatusCode, Bytes), AnyError> {
+) -> Result<Response<Bytes>, AnyError> {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let response = async move {
         let (head, body) = sender.send_request(request).await?.into_parts();
-        Ok((
-            head.status,
+        Ok(Response::from_parts(
+            head,
             Limited::new(body, MAX_HANDLER_RESPONSE_BYTES).collect().await?.to_bytes(),
         ))
     };

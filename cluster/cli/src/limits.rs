@@ -87,10 +87,6 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const MAX_BATCH_BYTES: usize = 6 * 1024 * 1024;
 /// The largest response of a handler, as at Lambda.
 pub(crate) const MAX_HANDLER_RESPONSE_BYTES: usize = 6 * 1024 * 1024;
-/// `tercet run` extends leases by the queue's visibility timeout, but within these bounds. So the
-/// messages of a process that was killed return soon.
-pub(crate) const RUN_LEASE: std::ops::RangeInclusive<Duration> =
-    Duration::from_secs(5)..=Duration::from_secs(30);
 /// Maximum time from the start of a handler's process until it asks for an event.
 pub(crate) const HANDLER_START_TIMEOUT: Duration = Duration::from_secs(60);
 /// A handler's process that has not ended this long after SIGTERM gets SIGKILL.

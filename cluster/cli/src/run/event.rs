@@ -13,15 +13,6 @@ use serde_json::{Value, json};
 use tercet_client::{Message, MessageAttribute};
 use tercet_proto::sqs::{Source, arn, is_binary, system_attributes};
 
-/// What happens to a message after its event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    Done,
-    Failed,
-    /// It follows a failed message of its group, so it returns too. That is no failure of its own.
-    Blocked,
-}
-
 pub(super) fn encode(source: Source<'_>, messages: &[Message]) -> Bytes {
     let records: Vec<Value> = messages.iter().map(|message| record(source, message)).collect();
     json!({"Records": records}).to_string().into()
@@ -81,22 +72,18 @@ pub(super) fn reported_failures(
     items.iter().map(index_of).collect()
 }
 
-/// The verdict on each message.
-pub(super) fn verdicts(messages: &[Message], failures: &BTreeSet<usize>) -> Vec<Verdict> {
-    let mut blocked_groups = BTreeSet::new();
-    let verdicts = messages.iter().enumerate().map(|(index, message)| {
-        if blocked_groups.contains(message.group.as_str()) {
-            return Verdict::Blocked;
+/// The receipts of the messages to delete. One that follows a failed message of its group returns too.
+pub(super) fn succeeded<'a>(messages: &'a [Message], failures: &BTreeSet<usize>) -> Vec<&'a str> {
+    let mut failed_groups = BTreeSet::new();
+    let mut receipts = Vec::new();
+    for (index, message) in messages.iter().enumerate() {
+        if failures.contains(&index) {
+            failed_groups.insert(&message.group);
+        } else if message.group.is_empty() || !failed_groups.contains(&message.group) {
+            receipts.push(message.receipt.as_str());
         }
-        if !failures.contains(&index) {
-            return Verdict::Done;
-        }
-        if !message.group.is_empty() {
-            blocked_groups.insert(message.group.as_str());
-        }
-        Verdict::Failed
-    });
-    verdicts.collect()
+    }
+    receipts
 }
 
 #[cfg(test)]
@@ -106,6 +93,7 @@ mod tests {
     fn messages(groups: &[&str]) -> Vec<Message> {
         let message = |(id, group): (u64, &&str)| Message {
             message_id: id.to_string(),
+            receipt: id.to_string(),
             group: (*group).to_owned(),
             ..Message::default()
         };
@@ -137,9 +125,7 @@ mod tests {
 
     #[test]
     fn a_failure_returns_the_later_messages_of_its_group() {
-        use Verdict::{Blocked, Done, Failed};
         let messages = messages(&["a", "a", "b", "a", "a", "", ""]);
-        let verdicts = verdicts(&messages, &[1, 4, 5].into());
-        assert_eq!(verdicts, [Done, Failed, Done, Blocked, Blocked, Failed, Done]);
+        assert_eq!(succeeded(&messages, &[1, 4, 5].into()), ["1", "3", "7"]);
     }
 }

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http::Response;
 use bytes::Bytes;
-use tokio::time::timeout;
+use serde_json::Value;
+use tokio::time::{Instant, timeout};
 
 use super::runtime::{Function, Runtime};
 use crate::http_client::HttpTarget;
@@ -48,19 +50,22 @@ impl Handler {
 
     /// Returns the response to an event, or why there is none.
     pub(super) async fn invoke(&mut self, event: Bytes, limit: Duration) -> Result<Bytes, String> {
-        // The process may have ended while the worker was waiting for messages.
-        self.prepare().await?;
-        let timed_out = || format!("it has timed out after {}", humantime::format_duration(limit));
+        let timed_out =
+            move || format!("it has timed out after {}", humantime::format_duration(limit));
+
+        // The process may have ended while the worker was waiting for messages. Their leases already run,
+        // so its start counts towards the limit.
+        let began = Instant::now();
+        timeout(limit, self.prepare()).await.map_err(|_| timed_out())??;
+        let limit = limit.saturating_sub(began.elapsed());
+
         match self {
             Self::Service { target, has_answered } => {
                 *has_answered = false;
                 let response = timeout(limit, target.post(event)).await.map_err(|_| timed_out())?;
-                let (status, body) = response?;
+                let response = response?;
                 *has_answered = true;
-                status
-                    .is_success()
-                    .then_some(body)
-                    .ok_or_else(|| format!("it has answered {status}"))
+                outcome_of(response)
             }
             Self::Process { runtime, .. } => {
                 let running = runtime.as_mut().expect("it is prepared");
@@ -78,4 +83,22 @@ impl Handler {
             runtime.stop().await;
         }
     }
+}
+
+/// Lambda's Invoke reports an exception with the status 200 and a header. The emulator in AWS's container
+/// images omits the header, and reports a timeout as plain text.
+fn outcome_of(response: Response<Bytes>) -> Result<Bytes, String> {
+    let (head, body) = response.into_parts();
+    if !head.status.is_success() {
+        return Err(format!("it has answered {}", head.status));
+    }
+
+    let json: Value = serde_json::from_slice(&body).unwrap_or_default();
+    if head.headers.contains_key("x-amz-function-error")
+        || (json["errorType"].is_string() && json["errorMessage"].is_string())
+        || body.starts_with(b"Task timed out after")
+    {
+        return Err(format!("it has reported an error: {:.300}", String::from_utf8_lossy(&body)));
+    }
+    Ok(body)
 }

@@ -3,12 +3,11 @@
 //! ```text
 //!  queue ──receive──> worker ──event──> process ── Lambda's Runtime API ──> your handler
 //!    ^                  │        └────> or an HTTP service
-//!    └── extend, delete, release
+//!    └── delete what has succeeded
 //! ```
 //!
 //! It is an ordinary consumer: limits, backoff and dead letters come from the queue.
 
-mod batch;
 mod event;
 mod handler;
 mod runtime;
@@ -21,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::{HeaderName, HeaderValue, Uri};
 use clap::{ArgGroup, value_parser};
+use tercet_client::Client;
 use tercet_proto::sqs::DEFAULT_REGION;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -31,7 +31,6 @@ use self::worker::{Mapping, Worker};
 use crate::error::Error;
 use crate::http_client::{HttpTarget, parse_header, parse_url};
 use crate::interrupt::interruption;
-use crate::limits::RUN_LEASE;
 use crate::output::note;
 use crate::target::CommonOptions;
 use crate::units;
@@ -39,6 +38,8 @@ use crate::units;
 /// A signal to a process group also reaches wrappers such as npx, which pass it on. So signals within
 /// this time of the first count as that one.
 const SIGNAL_ECHO_TIME: Duration = Duration::from_secs(1);
+/// How often the settings of the queue are read again.
+const SETTINGS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Options of `tercet run`.
 #[derive(Debug, clap::Args)]
@@ -56,9 +57,11 @@ pub(crate) struct RunOptions {
     #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = value_parser!(u16).range(1..=1_000))]
     concurrency: u16,
     /// How long one event may take. Then its messages have failed, and its process is replaced.
+    /// Messages stay invisible for at least this long, also those that fail sooner.
     #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = parse_timeout)]
     timeout: Duration,
-    /// Post each event to this URL instead of running a command. A 2xx response is a success.
+    /// Post each event to this URL instead of running a command. A 2xx response is a success, unless it
+    /// reports an error as Lambda does.
     #[arg(long, value_parser = parse_url)]
     url: Option<Uri>,
     /// A header of these requests. Repeatable.
@@ -79,8 +82,8 @@ fn parse_window(text: &str) -> Result<Duration, String> {
 
 fn parse_timeout(text: &str) -> Result<Duration, String> {
     let timeout = units::duration(text)?;
-    let is_valid = !timeout.is_zero() && timeout <= Duration::from_hours(12);
-    is_valid.then_some(timeout).ok_or_else(|| "give more than 0s, and at most 12h".into())
+    let is_valid = !timeout.is_zero() && timeout <= Duration::from_hours(11);
+    is_valid.then_some(timeout).ok_or_else(|| "give more than 0s, and at most 11h".into())
 }
 
 /// Runs until SIGINT or SIGTERM, and then finishes the events that have begun. A second signal ends it
@@ -90,8 +93,10 @@ pub(crate) async fn run(options: &CommonOptions, run: RunOptions) -> Result<bool
     let target = run.url.map(|url| HttpTarget::new(url, run.headers, &run.url_ca));
     let target = target.transpose().map_err(Error::InvalidArgument)?;
     let client = options.cluster.queue_client().await?;
-    let attributes = client.get_queue(&queue).await.map_err(Error::queue(&queue))?.attributes;
-    let visibility_timeout = Duration::from_secs(attributes.unwrap_or_default().lease_s().into());
+    let current = read_visibility_timeout(&client, &queue).await.map_err(Error::queue(&queue))?;
+    let (updates, visibility_timeout) = watch::channel(current);
+    tokio::spawn(follow_visibility_timeout(client.clone(), queue.clone(), updates));
+
     let region = std::env::var("AWS_REGION").unwrap_or_else(|_| DEFAULT_REGION.to_owned());
     let function =
         Arc::new(Function { name: queue.clone(), region: region.clone(), command: run.command });
@@ -102,7 +107,7 @@ pub(crate) async fn run(options: &CommonOptions, run: RunOptions) -> Result<bool
         batch_size: batch_size.into(),
         batch_window,
         timeout,
-        lease: visibility_timeout.clamp(*RUN_LEASE.start(), *RUN_LEASE.end()),
+        visibility_timeout,
     });
     let (stop, stopping) = watch::channel(false);
     let mut workers = JoinSet::new();
@@ -115,6 +120,28 @@ pub(crate) async fn run(options: &CommonOptions, run: RunOptions) -> Result<bool
     }
     note(&format!("handling the messages of queue {}; press Ctrl-C to stop", mapping.queue));
     supervise(workers, &stop).await
+}
+
+async fn read_visibility_timeout(
+    client: &Client,
+    queue: &str,
+) -> Result<Duration, tercet_client::Error> {
+    let attributes = client.get_queue(queue).await?.attributes.unwrap_or_default();
+    Ok(Duration::from_secs(attributes.lease_s().into()))
+}
+
+/// While the queue cannot be read, as in an overload, the last value stays.
+async fn follow_visibility_timeout(
+    client: Client,
+    queue: String,
+    updates: watch::Sender<Duration>,
+) {
+    while !updates.is_closed() {
+        tokio::time::sleep(SETTINGS_INTERVAL).await;
+        if let Ok(current) = read_visibility_timeout(&client, &queue).await {
+            updates.send_replace(current);
+        }
+    }
 }
 
 /// Waits for the workers. If one fails, the others are stopped as at a signal.

@@ -112,6 +112,7 @@ impl Runtime {
             ("lambda-runtime-aws-request-id", id.clone()),
             ("lambda-runtime-deadline-ms", millis(deadline).to_string()),
             ("lambda-runtime-invoked-function-arn", self.function_arn.clone()),
+            ("lambda-runtime-trace-id", new_trace_header()),
         ];
         let waiting = self.waiting.take().ok_or("it has not asked for an event")?;
         waiting
@@ -160,6 +161,13 @@ impl Drop for Runtime {
     fn drop(&mut self) {
         self.signal(Signal::KILL);
     }
+}
+
+/// A trace of X-Ray that is not sampled. Without one, Powertools logs an error for each record.
+fn new_trace_header() -> String {
+    let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let root = rand::random::<u128>() >> 32;
+    format!("Root=1-{now_s:08x}-{root:024x};Parent={:016x};Sampled=0", rand::random::<u64>())
 }
 
 /// The variables that Lambda sets, and that runtimes and libraries read.

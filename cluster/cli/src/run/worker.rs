@@ -1,4 +1,6 @@
-//! The loop that collects a batch, gives it to a handler, and settles its messages.
+//! The loop that collects a batch, gives it to a handler, and deletes what has succeeded.
+//!
+//! As Lambda does, it leaves the other messages alone. So a wait that the handler has set holds.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,17 +12,18 @@ use tercet_proto::sqs::{MAX_RECEIVED_MESSAGES, Source};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::batch::Batch;
 use super::event;
 use super::handler::Handler;
 use crate::error::Error;
-use crate::limits::MAX_BATCH_BYTES;
+use crate::limits::{MAX_BATCH_BYTES, MAX_MESSAGES_PER_CALL};
 use crate::output::note;
 
 const POLL_WAIT: Duration = Duration::from_secs(20);
 /// The first and the longest pause after a receive or the start of a process has failed.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const MAX_PAUSE: Duration = Duration::from_secs(10);
+/// The time for the receives and deletes around an event.
+const LEASE_MARGIN: Duration = Duration::from_secs(2);
 
 /// What the workers share. Lambda calls this an event source mapping.
 pub(super) struct Mapping {
@@ -30,7 +33,8 @@ pub(super) struct Mapping {
     pub(super) batch_size: usize,
     pub(super) batch_window: Duration,
     pub(super) timeout: Duration,
-    pub(super) lease: Duration,
+    /// That of the queue.
+    pub(super) visibility_timeout: watch::Receiver<Duration>,
 }
 
 /// Handles one batch at a time.
@@ -78,7 +82,7 @@ impl Worker {
             }
             may_start_later = true;
             match self.collect().await {
-                Ok(batch) => self.handle(batch).await,
+                Ok(batch) => self.handle(&batch).await,
                 Err(error) if is_permanent(&error) => {
                     return Err(Error::queue(&self.mapping.queue)(error));
                 }
@@ -96,49 +100,58 @@ impl Worker {
     }
 
     /// Waits for a message, and adds further ones until the batch is full or its window has ended.
-    async fn collect(&self) -> Result<Batch, tercet_client::Error> {
-        let mut batch = Batch::new(&self.mapping);
-        let first = self.receive(&batch, POLL_WAIT).await?;
-        let mut may_have_more = first.len() == MAX_RECEIVED_MESSAGES as usize;
-        batch.add(first);
+    async fn collect(&self) -> Result<Vec<Message>, tercet_client::Error> {
+        let lease = self.lease();
+        let mut batch = self.receive(&[], POLL_WAIT, lease).await?;
+        let mut may_have_more = batch.len() == MAX_RECEIVED_MESSAGES as usize;
+
         let end = Instant::now() + self.mapping.batch_window;
-        while !batch.messages().is_empty() && self.has_room(&batch) && !*self.stopping.borrow() {
+        while !batch.is_empty() && self.has_room(&batch) && !*self.stopping.borrow() {
             let wait = end.saturating_duration_since(Instant::now());
-            if wait.is_zero() && !may_have_more {
+            if (wait.is_zero() && !may_have_more) || end.elapsed() > LEASE_MARGIN / 2 {
                 break;
             }
             // The next batch meets an error again.
-            let Ok(messages) = self.receive(&batch, wait.min(POLL_WAIT)).await else { break };
+            let Ok(messages) = self.receive(&batch, wait.min(POLL_WAIT), lease).await else {
+                break;
+            };
             may_have_more = messages.len() == MAX_RECEIVED_MESSAGES as usize;
-            batch.add(messages);
+            batch.extend(messages);
         }
         Ok(batch)
     }
 
-    fn has_room(&self, batch: &Batch) -> bool {
-        let bytes: usize = batch.messages().iter().map(|message| message.body.len()).sum();
-        batch.messages().len() < self.mapping.batch_size && bytes < MAX_BATCH_BYTES
+    /// The queue's visibility timeout, or a longer one if a batch can need that.
+    fn lease(&self) -> Duration {
+        let Mapping { visibility_timeout, batch_window, timeout, .. } = &*self.mapping;
+        let needed = *batch_window + *timeout + LEASE_MARGIN;
+        needed.max(*visibility_timeout.borrow())
+    }
+
+    fn has_room(&self, batch: &[Message]) -> bool {
+        let bytes: usize = batch.iter().map(|message| message.body.len()).sum();
+        batch.len() < self.mapping.batch_size && bytes < MAX_BATCH_BYTES
     }
 
     async fn receive(
         &self,
-        batch: &Batch,
+        batch: &[Message],
         wait: Duration,
+        lease: Duration,
     ) -> Result<Vec<Message>, tercet_client::Error> {
-        let Mapping { client, queue, batch_size, lease, .. } = &*self.mapping;
+        let Mapping { client, queue, batch_size, .. } = &*self.mapping;
         let receive = Receive {
-            max_messages: (batch_size - batch.messages().len()).min(MAX_RECEIVED_MESSAGES as usize),
+            max_messages: (batch_size - batch.len()).min(MAX_RECEIVED_MESSAGES as usize),
             wait,
-            lease: Some(*lease),
+            lease: Some(lease),
             cancel: Some(self.stopping.clone()),
             as_notifications: true,
         };
         client.receive(queue, receive).await
     }
 
-    async fn handle(&mut self, batch: Batch) {
+    async fn handle(&mut self, messages: &[Message]) {
         self.pauses.reset();
-        let messages = batch.messages();
         if messages.is_empty() {
             return;
         }
@@ -158,8 +171,12 @@ impl Worker {
                 (0..count).collect()
             }
         };
-        let verdicts = event::verdicts(messages, &failures);
-        batch.settle(&verdicts).await;
+
+        for receipts in event::succeeded(messages, &failures).chunks(MAX_MESSAGES_PER_CALL) {
+            if let Err(error) = self.mapping.client.ack(queue, receipts).await {
+                note(&format!("warning: {} messages may come again: {error}", receipts.len()));
+            }
+        }
     }
 }
 
