@@ -16,11 +16,9 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::fixtures::raise_open_file_limit;
+use crate::fixtures::{LONG_TIMEOUTS, raise_open_file_limit};
 use crate::polling_clients::{Answer, HttpClient, Node, Protocol, poll, sqs_request};
 
-/// On a busy machine a flood delays the heartbeats of a debug build, and the leader must stay.
-const LONG_TIMEOUTS: (&str, &str) = ("TERCET_TIMER_SCALE", "10");
 const QUEUE: &str = "polled";
 /// How often an AWS SDK tries a call, each time with the same invocation id.
 const SDK_ATTEMPTS: usize = 3;
@@ -76,6 +74,11 @@ async fn wait_for_receives(nodes: &[&Node], count: usize) {
 async fn create_queue(cluster: &LocalCluster) -> [Node; 3] {
     let client = cluster.client().await;
     client.create_queue(QUEUE, QueueAttributes::default()).await.expect("create the queue");
+    leader_first(cluster).await
+}
+
+/// As [`create_queue`], for a queue that exists.
+async fn leader_first(cluster: &LocalCluster) -> [Node; 3] {
     cluster.wait_until_healthy();
     let mut nodes = nodes(cluster, "queue");
     let receive = sqs_request(&nodes[0], "ReceiveMessage", QUEUE, r#""WaitTimeSeconds":0"#);
@@ -319,10 +322,10 @@ async fn a_stopping_app_node_fails_readiness_first_and_then_ends_event_streams()
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarded_calls_follow_the_new_leader_when_the_old_one_hangs() {
     let cluster = LocalCluster::start();
-    let [leader, follower, other] = &create_queue(&cluster).await;
     // A busy machine may need several elections, and one of them may lose the reply of a lease.
     // The simulation shows that a quiet one needs neither this nor the retries below.
-    cluster.run_ok(&["queue", "update", QUEUE, "--visibility-timeout", "3s"]);
+    cluster.run_ok(&["queue", "create", QUEUE, "--visibility-timeout", "3s"]);
+    let [leader, follower, other] = &leader_first(&cluster).await;
 
     // CMQ has no retries of its own.
     let waiting = tokio::spawn(poll(Protocol::CmqHttp, follower.clone(), QUEUE));

@@ -77,3 +77,6 @@ pub(crate) async fn register(phone: &PhoneClient, user: u128, fund_fen: i64) -> 
     let name = format!("user {user}");
     phone.register(None, user.to_be_bytes(), &name, fund_fen).await.expect("register")
 }
+
+/// For a test whose leaders must stay. A busy machine can delay the heartbeats of a debug build.
+pub(crate) const LONG_TIMEOUTS: (&str, &str) = ("TERCET_TIMER_SCALE", "10");

@@ -76,9 +76,17 @@ async fn wait_for_repair(cluster: &LoopbackCluster, node: u64, damaged: PathBuf)
     wait_for("the replica serves", || has_all_bodies(cluster, node).then_some(())).await;
 }
 
+/// A repaired replica takes its leadership back, which can leave the outcome of a proposal unknown.
+async fn propose_until_known(cluster: &LoopbackCluster, command: &Command) {
+    let began = std::time::Instant::now();
+    while let Err(error) = cluster.propose(SHARD, command).await {
+        assert!(matches!(error, ProposeError::Unknown(_)) && began.elapsed() < DEADLINE, "{error}");
+    }
+}
+
 async fn write_and_converge(cluster: &LoopbackCluster) {
     cluster.leader(SHARD).await;
-    cluster.propose(SHARD, &write(6, 1)).await.expect("the proposal is applied");
+    propose_until_known(cluster, &write(6, 1)).await;
     cluster.converge(SHARD).await;
 }
 
@@ -172,7 +180,7 @@ async fn rows_are_discarded_for_room_only_when_the_two_other_copies_are_verified
     cluster.stop(3).await;
     cluster.restart_when_free(2).await;
     wait_for("node 1 leads", || cluster.shard(1, SHARD).is_active_leader().then_some(())).await;
-    cluster.propose(SHARD, &write(7, 1)).await.expect("the proposal is applied");
+    propose_until_known(&cluster, &write(7, 1)).await;
     assert!(!has_all_bodies(&cluster, 2));
 
     fs::remove_file(other_file).expect("removed");

@@ -19,6 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
 use super::object_store::ObjectStore;
+use crate::fixtures::LONG_TIMEOUTS;
 use crate::topics::{queue_subscription, receive_at_least, url_subscription};
 
 const TOPIC: &str = "news";
@@ -59,7 +60,8 @@ fn log_bytes(cluster: &LocalCluster) -> u32 {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_published_body_travels_once_to_the_other_shard_and_is_once_in_its_backup() {
     const BODY_BYTES: usize = 16 * 1024;
-    let cluster = LocalCluster::start();
+    let cluster = LocalCluster::empty();
+    cluster.run_ok_with_env(&["dev", "up"], &[LONG_TIMEOUTS]);
     let client = cluster.client().await;
     let queues = create_fan_out(&client, 100).await;
 
@@ -109,8 +111,9 @@ fn flip_bits(database: &Path, kind: &str, offset: usize) {
     let files = fs::read_dir(database).into_iter().flatten().flatten();
     for path in files.map(|file| file.path()) {
         if path.extension().is_some_and(|extension| extension == kind) {
-            let byte = fs::read(&path).expect("read")[offset];
-            let file = fs::File::options().write(true).open(path).expect("open");
+            // RocksDB may have just created or deleted the file.
+            let Some(&byte) = fs::read(&path).unwrap_or_default().get(offset) else { continue };
+            let Ok(file) = fs::File::options().write(true).open(path) else { continue };
             file.write_all_at(&[byte ^ 1], offset as u64).expect("write");
         }
     }
@@ -147,7 +150,8 @@ async fn damaged_rows_of_both_servers_are_repaired_and_reach_no_backup() {
                 fs::write(shard.path().join("CURRENT"), "?").expect("write");
             }
         }
-        cluster.run_ok(&["dev", "start", node]);
+        // The repair may take longer than this command waits.
+        let _ = cluster.run(&["dev", "start", node]);
     }
     cluster.wait_until_healthy();
     receive_at_least(&client, "q", 100).await;
@@ -223,7 +227,11 @@ async fn the_rust_client_moves_on_from_a_leader_that_finds_its_rows_damaged() {
     let target = folder.path().to_str().expect("UTF-8");
     source.run_ok(&["backup", "create", target]);
     let cluster = LocalCluster::empty();
-    cluster.run_ok_with_env(&["dev", "up"], &[("TERCET_RESTORE", target)]);
+    cluster.run_ok_with_env(
+        &["dev", "up"],
+        &[("TERCET_RESTORE", target), ("TERCET_TIMER_SCALE", "5")],
+    );
+    cluster.run_ok(&["cluster", "release", "--yes"]);
     let client = cluster.client().await;
 
     cluster.run_ok(&["shard", "transfer-leader", "1", "--to", "2"]);
@@ -253,8 +261,10 @@ async fn the_rust_client_moves_on_from_a_leader_that_finds_its_rows_damaged() {
     }
     wait_until("the rows are replaced", || !rows.exists());
 
-    let status = output_text(&cluster.run(&["cluster", "status", "-o", "json"]));
-    assert!(status.contains(r#""scrub_damaged":1"#), "a read counts as a finding: {status}");
+    wait_until("a read counts as a finding", || {
+        output_text(&cluster.run(&["cluster", "status", "-o", "json"]))
+            .contains(r#""scrub_damaged":1"#)
+    });
     cluster.wait_until_healthy();
 
     // This flushes the deletions, so RocksDB may free the files that the last snapshot has links to.
