@@ -52,6 +52,11 @@ fn command_words(code: &str) -> Option<Vec<String>> {
         .take_while(|word| !is_shell_syntax(word) && *word != "--" && !word.contains("[@]"))
         .map(|word| sample_value(word.trim_matches(['\'', '"'])))
         .collect();
+
+    // A setting, such as `tercet = true` for pytest, is no command.
+    if words.get(1).is_some_and(|word| word == "=") {
+        return None;
+    }
     ["tercet", "redpacket-app", "tercet-bench"].contains(&words.first()?.as_str()).then_some(words)
 }
 

@@ -18,7 +18,7 @@ const SHARD: ShardId = ShardId(1);
 
 async fn write_many(cluster: &LoopbackCluster, numbers: std::ops::Range<u64>) {
     for number in numbers {
-        cluster.propose(SHARD, &write(5, number)).await.expect("the proposal is applied");
+        cluster.apply_once(SHARD, &write(5, number)).await;
     }
 }
 
@@ -66,8 +66,7 @@ async fn follower_behind_the_purged_log_gets_a_snapshot() {
 async fn write_bodies(cluster: &LoopbackCluster, numbers: std::ops::RangeInclusive<u64>) {
     for number in numbers {
         let command = Command::Write { client: 5, number, body: body(number) };
-        let applied = cluster.propose(SHARD, &command).await.expect("the proposal is applied");
-        assert_eq!(applied.reply.total, number);
+        assert_eq!(cluster.apply_once(SHARD, &command).await, number);
     }
 }
 

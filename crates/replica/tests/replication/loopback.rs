@@ -461,6 +461,32 @@ impl LoopbackCluster {
         node.shards[&id].propose_via_leader(RequestId::NONE, command, DEADLINE).await
     }
 
+    /// Applies a command once, also if the leader changes meanwhile, as it may after a restart. Nobody else
+    /// may write. Returns the number of commands so far.
+    pub(crate) async fn apply_once(&self, id: ShardId, command: &Command) -> u64 {
+        let before = self.command_count(id).await;
+        for _ in 0..5 {
+            match self.propose(id, command).await {
+                Ok(applied) => return applied.reply.total,
+                Err(error) => assert!(matches!(error, ProposeError::Unknown(_)), "{error}"),
+            }
+
+            let count = self.command_count(id).await;
+            if count > before {
+                return count;
+            }
+        }
+        panic!("the leader of shard {} keeps changing", id.0);
+    }
+
+    async fn command_count(&self, id: ShardId) -> u64 {
+        let leader = self.shard(self.leader(id).await, id);
+        leader
+            .read_via_leader(DEADLINE, |view| view.machine.total())
+            .await
+            .expect("there is a leader")
+    }
+
     /// Waits until all running nodes have the same applied index and state hash.
     pub(crate) async fn converge(&self, id: ShardId) {
         wait_for("all replicas have the same rows", || {

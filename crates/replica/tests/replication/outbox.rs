@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_machine::{RequestId, ShardId};
+use tercet_replica::ProposeError;
 use tercet_replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
 use tokio::time::sleep;
 
@@ -19,6 +20,7 @@ const TARGET: ShardId = ShardId(2);
 async fn records_are_delivered_exactly_once_across_leader_changes() {
     const RECORDS: u64 = 120;
     let mut cluster = LoopbackCluster::start(2).await;
+    let mut unknown = Vec::new();
     for number in 1..=RECORDS {
         if number == RECORDS / 3 {
             let leader = cluster.leader(TARGET).await;
@@ -33,12 +35,13 @@ async fn records_are_delivered_exactly_once_across_leader_changes() {
                 .await
                 .expect("leadership is transferred");
         }
-        let node = cluster.nodes.values().next().expect("a node is running");
-        let post = Command::Post { target: TARGET, number };
-        node.shards[&SOURCE]
-            .propose_via_leader(RequestId::NONE, &post, DEADLINE)
-            .await
-            .expect("the record is posted");
+
+        // The restarted node takes its leadership back at any time.
+        if let Err(error) = cluster.propose(SOURCE, &Command::Post { target: TARGET, number }).await
+        {
+            assert!(matches!(error, ProposeError::Unknown(_)), "{error}");
+            unknown.push(number);
+        }
     }
     let leader = cluster.leader(SOURCE).await;
     wait_for("the outbox is empty", || {
@@ -54,7 +57,15 @@ async fn records_are_delivered_exactly_once_across_leader_changes() {
         };
         (1..=RECORDS).map(count).collect::<Result<Vec<_>, _>>()
     });
-    assert_eq!(counts.await.expect("the replica is readable"), Ok(vec![1; 120]));
+    let counts = counts.await.expect("the replica is readable").expect("the rows are readable");
+    assert!(unknown.len() < 5, "{unknown:?}");
+    for (number, count) in (1..).zip(counts) {
+        assert!(
+            count == 1 || (count == 0 && unknown.contains(&number)),
+            "record {number}: {count}"
+        );
+    }
+
     for id in [SOURCE, TARGET] {
         cluster.converge(id).await;
     }

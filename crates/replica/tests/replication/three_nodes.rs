@@ -106,10 +106,7 @@ async fn data_survives_a_restart_of_all_nodes() {
         cluster.restart(node).await.expect("the node restarts");
     }
     for id in cluster.shards.clone() {
-        cluster.propose(id, &write(3, 51)).await.expect("applied after the restart");
-        let leader = cluster.leader(id).await;
-        let total = cluster.shard(leader, id).read(|view| view.machine.total()).await;
-        assert_eq!(total, Ok(51));
+        assert_eq!(cluster.apply_once(id, &write(3, 51)).await, 51);
         cluster.converge(id).await;
     }
     cluster.stop_all().await;
