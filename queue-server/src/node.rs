@@ -7,7 +7,7 @@ use std::num::NonZero;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
-use tercet_backup::{BackupKeys, RESTORATION_FILE, Scheduler};
+use tercet_backup::{BackupKeys, Scheduler};
 use tercet_machine::ShardId;
 use tercet_net::Shutdown;
 use tercet_queue_core::QueueMachine;
@@ -34,7 +34,7 @@ pub(crate) struct Node {
     /// A line for each of them whose keys this node could not read at its last attempt.
     pub(crate) issuer_warnings: RwLock<Vec<String>>,
     pub(crate) data_keys: Arc<DataKeys>,
-    /// The content of [`RESTORATION_FILE`]. Unset if this node was not restored.
+    /// See [`RaftNode::restoration`]. Unset if this node was not restored.
     pub(crate) restored_from: OnceLock<String>,
     pub(crate) backup_keys: BackupKeys,
     /// It is set if the node has a target for backups.
@@ -97,9 +97,7 @@ impl Node {
     /// Opens the directory and the stored replicas. Later ones open when this node becomes a member.
     pub(crate) async fn open_shards(&self, config: &Config) -> Result<(), StartError> {
         // This is called once, so no value is set yet.
-        if let Ok(Some(restoration)) =
-            tercet_replica::read_file(&config.data.join(RESTORATION_FILE))
-        {
+        if let Ok(Some(restoration)) = self.replica.restoration() {
             let _ = self.restored_from.set(restoration);
         }
 

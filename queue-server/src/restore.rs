@@ -4,13 +4,12 @@
 
 use tercet_admin::NodeKind;
 use tercet_backup::{
-    Backup, BackupError, BackupKeys, BackupName, BackupShard, RESTORATION_FILE, Restoration,
-    check_restored_from,
+    Backup, BackupError, BackupKeys, BackupName, BackupShard, check_restored_from,
 };
 use tercet_machine::ShardId;
 use tercet_queue_core::QueueMachine;
 use tercet_queue_directory::DirectoryMachine;
-use tercet_replica::{RaftNode, RestoreHooks, ShardBackup, StartError, read_file, replace_file};
+use tercet_replica::{RaftNode, RestoreHooks, ShardBackup, StartError};
 
 use crate::config::Config;
 
@@ -26,9 +25,7 @@ pub(crate) async fn restore(
 ) -> Result<(), StartError> {
     let invalid = |error: BackupError| StartError::Backup(error.to_string());
     if !replica.is_blank() {
-        let restoration =
-            read_file(&config.data.join(RESTORATION_FILE)).map_err(StartError::DataDir)?;
-        check_restored_from(name, restoration.as_deref()).map_err(invalid)?;
+        check_restored_from(name, replica.restoration()?.as_deref()).map_err(invalid)?;
         tracing::info!("ignoring --restore: this node was already restored");
         return Ok(());
     }
@@ -38,9 +35,7 @@ pub(crate) async fn restore(
         shards.into_iter().map(|shard| shard_backup(&backup, shard)).collect();
     replica.restore(&backup.id(), &shards, config.replicas).await?;
     tracing::info!(%backup, "restored; the cluster is held until: tercet cluster release");
-    let restoration = Restoration::new(&backup, replica.clock().real_time_ms());
-    replace_file(&config.data.join(RESTORATION_FILE), &restoration.to_string())
-        .map_err(StartError::DataDir)
+    Ok(())
 }
 
 /// A shard of a backup, as a replica reads it.
@@ -93,12 +88,15 @@ mod tests {
             copy_of(&later, ShardId(1), RestoreHooks::of::<QueueMachine>()).await,
             copy_of(&later, ShardId(2), RestoreHooks::of::<QueueMachine>()).await,
         ];
-        let (new, _) = TestNode::starting();
+        let (new, config) = TestNode::starting();
         let replica = new.service.node().replica();
         let error = replica.restore("id", &shards, 1).await.expect_err("shard 2 is unknown");
         assert!(error.to_string().contains("the directory is older than shard 2"), "{error}");
         assert!(replica.is_blank(), "another backup can be restored");
+        let opened = new.service.node().open_shards(&config).await;
+        assert!(matches!(opened, Err(StartError::RestoreIncomplete)), "{opened:?}");
         replica.restore("id", &shards[..2], 1).await.expect("the directory knows shard 1");
+        assert!(replica.restoration().expect("intact").is_some_and(|it| it.starts_with("id ")));
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -17,7 +17,7 @@ use crate::target::CommonOptions;
 /// Commands of `tercet check`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CheckCommand {
-    /// Compare the replicas of all queue shards. Exits with 1 if some differ, with 3 if not all
+    /// Verify and compare the replicas of all queue shards. Exits with 1 if some differ, with 3 if not all
     /// could be compared.
     #[command(after_help = "Example: tercet check replicas")]
     Replicas,

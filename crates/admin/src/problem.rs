@@ -118,7 +118,7 @@ pub(crate) enum Problem<'a> {
     NoReplica,
     #[error("has halted: {reason}; see \"Halted shards\" in docs/operate/troubleshoot.md")]
     Halted { reason: &'a str },
-    #[error("is repairing its replica: {damage}; if this repeats, replace the disk")]
+    #[error("has damaged data: {damage}; if this repeats, replace the disk")]
     Repairing { damage: &'a str },
     #[error("cannot receive its copy of the shard: {error}")]
     SnapshotFailed { error: &'a str },

@@ -31,7 +31,7 @@ pub use error::BackupError;
 pub use key::{BackupKeys, LOCAL_KEY, read_key_file};
 pub use manifest::{BackupFile, BackupShard, Chunk, Header};
 pub use reader::{Backup, BackupName, FilePieces, QueueContents, ShardReader, StoredMessage};
-pub use restoration::{RESTORATION_FILE, Restoration, check_before_restore, check_restored_from};
+pub use restoration::{Restoration, check_before_restore, check_restored_from};
 pub use schedule::{Schedule, ScheduleHost, Scheduler, Turn};
 pub use survey::{Cluster, NodeAddress};
 pub use target::{Location, Target};

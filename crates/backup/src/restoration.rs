@@ -8,8 +8,6 @@ use crate::error::BackupError;
 use crate::key::BackupKeys;
 use crate::reader::{Backup, BackupName};
 
-/// The file in a restored node's data directory with its [`Restoration`].
-pub const RESTORATION_FILE: &str = "restored-from";
 /// For this long after a restore, the payment server reports a queue from another backup.
 const MISMATCH_REPORTED_MS: u64 = 86_400_000;
 
@@ -23,12 +21,6 @@ pub struct Restoration {
 }
 
 impl Restoration {
-    /// That of a restore of `backup` at this time.
-    #[must_use]
-    pub fn new(backup: &Backup, at_ms: u64) -> Self {
-        Self { backup: backup.id(), at_ms }
-    }
-
     /// Returns `None` for the empty text of a node that was not restored.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
@@ -42,12 +34,6 @@ impl Restoration {
         let is_recent = |it: &Self| now_ms.saturating_sub(it.at_ms) < MISMATCH_REPORTED_MS;
         one.map(|it| &it.backup) != other.map(|it| &it.backup)
             && (one.is_some_and(is_recent) || other.is_some_and(is_recent))
-    }
-}
-
-impl std::fmt::Display for Restoration {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {}", self.backup, self.at_ms)
     }
 }
 
@@ -80,7 +66,7 @@ pub async fn check_before_restore(
 }
 
 /// Fails unless a node that has data was restored from this backup: a restore that is ignored would look
-/// like one that has worked. `restoration` is the text of its [`RESTORATION_FILE`]. The target is not read,
+/// like one that has worked. `restoration` is the text of its [`Restoration`]. The target is not read,
 /// so a restored node restarts while that is away.
 pub fn check_restored_from(
     name: &BackupName,

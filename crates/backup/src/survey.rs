@@ -314,10 +314,14 @@ impl Survey {
             matches!(replica.role(), Role::Follower | Role::Leader)
                 && !replica.cut_off
                 && replica.halted.is_empty()
-                && replica.repairing.is_empty()
         });
         let best = usable.min_by_key(|(node, replica)| {
-            (Some(node.id) != previous, replica.role() == Role::Leader)
+            // A damaged replica will do if an earlier backup has the damaged file.
+            (
+                !replica.repairing.is_empty(),
+                Some(node.id) != previous,
+                replica.role() == Role::Leader,
+            )
         });
         best.map(|(node, _)| node)
     }

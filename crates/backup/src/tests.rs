@@ -14,7 +14,7 @@ use crate::snapshot::Previous;
 use crate::survey::Survey;
 use crate::{
     Backup, BackupError, BackupKeys, BackupName, BackupShard, CreateOptions, Header, Location,
-    NodeAddress, Restoration, Target, check_restored_from,
+    NodeAddress, Target, check_restored_from,
 };
 
 const MINUTE_MS: u64 = 60_000;
@@ -345,7 +345,7 @@ fn the_directory_of_a_server_is_an_absolute_path() {
 async fn a_node_with_data_accepts_only_the_backup_from_which_it_was_restored() {
     let fixture = Fixture::new();
     fixture.back_up("a", 1).await;
-    let restoration = Restoration::new(&fixture.open("").await.expect("it opens"), 5).to_string();
+    let restoration = format!("{} 5", fixture.open("").await.expect("it opens").id());
     for (name, is_same) in
         [("s3://away/a", true), ("s3://away/a@1", true), ("s3://away/a@2", false)]
     {

@@ -7,7 +7,7 @@
 //!  LOCK              locked while the process runs, and written to probe the disk
 //!  DRAINED           marker: an operator has drained this node, so it must lead no shard
 //!  RESTORING         marker: the restore of a backup is under way, or was interrupted
-//!  RESTORED          marker: a backup was restored
+//!  RESTORED          which backup was restored, and when
 //!  staging/          what a restore has loaded so far
 //!  log/              the Raft log of all shards
 //!  log.synced        where the log begins, and how far it was synced
@@ -62,9 +62,8 @@ pub(crate) fn delete_shard_dir(data_dir: &Path, shard: ShardId) -> io::Result<()
     fs::remove_dir_all(removed)
 }
 
-/// Completes the deletions that a crash has interrupted, and deletes what an abandoned restore has loaded.
+/// Completes the deletions that a crash has interrupted.
 pub(crate) fn delete_leftovers(data_dir: &Path) -> io::Result<()> {
-    remove_dir_if_exists(&data_dir.join(STAGING))?;
     for entry in fs::read_dir(data_dir)? {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with(REMOVED_PREFIX) {
@@ -75,7 +74,7 @@ pub(crate) fn delete_leftovers(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Makes a node blank again whose restore was interrupted while it installed its shards. Such a node has
-/// never voted or served.
+/// never voted or served. The marker stays until a restore completes.
 pub(crate) fn undo_interrupted_restore(data_dir: &Path) -> io::Result<()> {
     if !data_dir.join(RESTORING).try_exists()? {
         return Ok(());
@@ -86,9 +85,15 @@ pub(crate) fn undo_interrupted_restore(data_dir: &Path) -> io::Result<()> {
         fs::remove_dir_all(shard_dir(data_dir, shard))?;
     }
     remove_dir_if_exists(&data_dir.join(LOG))?;
-    [LOG_MARKER, IDENTITY, RESTORED, RESTORING]
-        .iter()
-        .try_for_each(|name| remove_marker(data_dir, name))
+    [LOG_MARKER, IDENTITY, RESTORED].iter().try_for_each(|name| remove_marker(data_dir, name))
+}
+
+/// Fails if a restore has begun and not ended. The node would otherwise start without the backup's data.
+pub(crate) fn check_no_restore_pending(data_dir: &Path) -> Result<(), StartError> {
+    if data_dir.join(RESTORING).try_exists()? || data_dir.join(STAGING).try_exists()? {
+        return Err(StartError::RestoreIncomplete);
+    }
+    Ok(())
 }
 
 pub(crate) fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {

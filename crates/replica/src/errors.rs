@@ -101,6 +101,12 @@ pub enum StartError {
     /// The backup is incomplete, or does not fit this cluster.
     #[error("nothing was restored: {0}")]
     Backup(String),
+    /// A restore was interrupted, and the node was then started without it.
+    #[error(
+        "this node has not finished restoring a backup; start it with --restore again, or empty its \
+         data directory to do without the backup"
+    )]
+    RestoreIncomplete,
     /// A shard of a backup cannot be installed.
     #[error("shard {shard} cannot be restored: {reason}", shard = .shard.0)]
     Restore {

@@ -33,8 +33,8 @@ use tercet_machine::{
 use crate::cluster::place_units;
 use crate::cluster_id::ClusterId;
 use crate::data_dir::{
-    LOG, RESTORED, RESTORING, STAGING, create_marker, remove_dir_if_exists, remove_marker,
-    shard_dir, shards_in,
+    LOG, RESTORED, RESTORING, STAGING, create_marker, read_file, remove_dir_if_exists,
+    remove_marker, replace_file, shard_dir, shards_in,
 };
 use crate::errors::StartError;
 use crate::log::{LogEngine, SegmentLog, ShardLog};
@@ -109,6 +109,12 @@ impl RaftNode {
             && self.stored_shards().is_ok_and(|shards| shards.is_empty())
     }
 
+    /// The id of the backup that was restored, a space, and the time of that in milliseconds since the Unix
+    /// epoch. `None` if this node was not restored.
+    pub fn restoration(&self) -> io::Result<Option<String>> {
+        read_file(&self.config.data_dir.join(RESTORED))
+    }
+
     /// Installs this node's part of a backup, of which `shards` has the directory and all other
     /// shards. Each gets `replicas` replicas. `backup_id` is the same on all nodes. Call it
     /// before any shard is added. Blocks.
@@ -146,7 +152,7 @@ impl RaftNode {
             tracing::info!(shard = shard.shard.0, "restored");
         }
         remove_dir_if_exists(&staging_dir)?;
-        create_marker(dir, RESTORED)?;
+        replace_file(&dir.join(RESTORED), &format!("{backup_id} {}", self.clock().real_time_ms()))?;
         remove_marker(dir, RESTORING).map_err(StartError::DataDir)
     }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redpacket_ledger::ORDER_EVENTS;
-use tercet_backup::{RESTORATION_FILE, Restoration};
+use tercet_backup::Restoration;
 use tercet_client::Delivery;
 use tercet_machine::OutboxStream;
 use tokio::sync::watch;
@@ -91,8 +91,7 @@ pub(super) fn start(
     workers.spawn(consume(queues.clone(), PACKET_PAID, stop.clone(), move |delivery| {
         Arc::clone(&packet_creator).handle(delivery)
     }));
-    let restored_from =
-        tercet_replica::read_file(&config.data.join(RESTORATION_FILE)).ok().flatten();
+    let restored_from = app.replica.restoration().ok().flatten();
     let restoration = restored_from.as_deref().and_then(Restoration::parse);
     workers.tasks.spawn(queues.clone().watch(restoration, stop.clone()));
     let (queues, mut stopped) = (queues.clone(), stop.clone());

@@ -16,7 +16,7 @@ use tercet_machine::{Command, Machine, RequestId, ShardId, SystemCommand, Topolo
 use tokio::time::sleep;
 
 use crate::Urgency;
-use crate::data_dir::delete_leftovers;
+use crate::data_dir::{check_no_restore_pending, delete_leftovers};
 use crate::errors::StartError;
 use crate::limits::MIN_REPLICAS;
 use crate::node::{RaftNode, RaftNodeConfig};
@@ -53,6 +53,7 @@ impl RaftNode {
         initial_units: u32,
         replicas: usize,
     ) -> Result<RaftGroup<D>, StartError> {
+        check_no_restore_pending(&self.config.data_dir)?;
         delete_leftovers(&self.config.data_dir)?;
         let directory: RaftGroup<D> = self.add_shard(ShardId::DIRECTORY).await?;
         let config = self.config.clone();

@@ -9,7 +9,8 @@
 //! change, and the file with the message bodies is split by body ids, not at fixed offsets. A chunk
 //! that the receiver already has is neither read nor sent.
 //!
-//! To compare replicas only the hash is sent. It is computed from a snapshot of the row store.
+//! To compare replicas only the hash is sent. It is computed from a snapshot of the row store, and
+//! only a replica that has verified its files and bodies sends it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -63,6 +64,7 @@ impl<M: Machine> RaftGroup<M> {
     pub(super) fn export_hash(&self, at: Option<u64>) -> ExportStream {
         self.spawn_export(move |shard, parts| {
             let (index, hash) = shard.hash_current_rows(|index| confirm_index(index, at, parts))?;
+            shard.verify_copy(parts)?;
             send(parts, ExportPart { index, hash, ..ExportPart::default() })
         })
     }
@@ -152,6 +154,21 @@ impl<M: Machine> RaftGroup<M> {
             }
         }
         send(parts, ExportPart { index, ..ExportPart::default() })
+    }
+
+    /// Reads all files and bodies. The hash does not cover the bodies, and its rows may come from a cache.
+    fn verify_copy(&self, parts: &PartSender) -> Result<(), ShardError> {
+        let _log_hold = self.0.log.hold();
+        self.0.log.clear_read_buffer();
+        let (_, data) = self.0.state.rows.checkpoint()?;
+
+        for step in data.open()?.verify() {
+            step?;
+            if parts.is_closed() {
+                return Err(ShardError::ReceiverGone);
+            }
+        }
+        Ok(())
     }
 
     /// Hashes the current rows. `on_index` is called while the apply loop is blocked; the rows are

@@ -23,6 +23,7 @@ use tercet_runtime::run_in_place;
 use tokio::time::Instant;
 
 use super::handle::RaftGroup;
+use super::peer_queries::hello_members;
 use super::retention::{flush, stop};
 use super::status::ShardControl as _;
 use crate::codec;
@@ -59,10 +60,22 @@ fn is_only_copy<M: Machine>(shard: &RaftGroup<M>) -> bool {
     status.voters == [shard.0.node] && others.all(|(.., matched)| matched.unwrap_or(0) == 0)
 }
 
+/// Halts a replica with latent damage, so that it gets a copy, if another voter knows of no damage and has
+/// applied the entry `index`. Each replica records its damage before it asks, so the last one keeps serving.
+async fn halt_if_another_is_intact<M: Machine>(shard: &RaftGroup<M>, index: u64) {
+    let voters = shard.status().voters;
+    for (node, hello) in hello_members(shard).await {
+        if voters.contains(&node) && hello.is_some_and(|it| !it.is_damaged && it.applied >= index) {
+            shard.0.state.rows.escalate_latent_damage();
+        }
+    }
+}
+
 /// Runs on every replica, and repairs the bodies in quarantine.
 pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
     let (mut missing_since, mut transferred_at): (Option<Instant>, Option<Instant>) = (None, None);
     let (mut cursor, mut is_repairing) = (0_usize, false);
+    let mut index_at_damage = None;
     loop {
         let pause = async {
             match is_repairing {
@@ -77,6 +90,14 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
         if shard.0.proposals.is_closed() || shard.0.leadership.has_failed(&shard.0.raft) {
             return;
         }
+
+        if shard.0.state.rows.latent_damage().is_some() && !shard.is_damaged() {
+            let index = *index_at_damage.get_or_insert(*shard.0.state.applied_index.borrow());
+            halt_if_another_is_intact(&shard, index).await;
+        } else {
+            index_at_damage = None;
+        }
+
         let damaged = shard.0.state.rows.quarantine();
         is_repairing = !damaged.is_empty();
         let Some((_, reason)) = damaged.first() else {

@@ -350,7 +350,8 @@ impl<M: Machine> RpcHandler<M> {
             cluster_id: self.shard.0.state.metadata.cluster_guard.own(),
             applied,
             zone: self.shard.0.state.metadata.zone.to_string(),
-            is_damaged: self.shard.is_damaged(),
+            is_damaged: self.shard.is_damaged()
+                || self.shard.0.state.rows.latent_damage().is_some(),
         }
     }
 }

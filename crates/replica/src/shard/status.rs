@@ -210,6 +210,18 @@ impl<M: Machine> RaftGroup<M> {
         self.0.state.rows.damage().or_else(|| self.0.log.conflict())
     }
 
+    /// Describes a damaged file with which this replica still serves.
+    fn describe_damaged_file(&self) -> Option<String> {
+        let damage = self.0.state.rows.latent_damage()?;
+        if self.is_damaged() {
+            return None;
+        }
+        Some(format!(
+            "{damage}; it has found no intact replica to copy, and serves until a read meets the damage \
+             (see \"Halted shards\" in docs/operate/troubleshoot.md)"
+        ))
+    }
+
     /// Describes the damaged bodies, if there are any.
     fn describe_damaged_bodies(&self) -> Option<String> {
         let damaged = self.0.state.rows.quarantine();
@@ -239,7 +251,10 @@ impl<M: Machine> RaftGroup<M> {
             .as_ref()
             .err()
             .map(|fatal| format!("the replica has stopped: {fatal}"));
-        let damaged = self.describe_damaged_bodies().or_else(|| self.describe_damaged_entry());
+        let damaged = self
+            .describe_damaged_file()
+            .or_else(|| self.describe_damaged_bodies())
+            .or_else(|| self.describe_damaged_entry());
         let (halted, repairing) =
             halted_and_repairing(self.halted().or_else(|| self.damage()), damaged, stopped);
         let acknowledged = |node: &u64| {

@@ -1,5 +1,10 @@
 //! Whether the rows of a replica are damaged. Such a replica halts, and gets a snapshot from another one
 //! (see `shard::halt`).
+//!
+//! Damage is *latent* while only the checksum of a whole file shows it. Each read has a checksum of its own,
+//! so such a replica can still serve, and does so if no other one is intact (see `shard::repair`).
+
+use std::path::PathBuf;
 
 use parking_lot::Mutex;
 use tercet_machine::StoreFailure;
@@ -31,17 +36,33 @@ pub(super) fn shows_damage(failure: &StoreFailure) -> bool {
 
 /// The first damage that was found in a database.
 #[derive(Default)]
-pub(super) struct Damage(Mutex<Option<String>>);
+pub(super) struct Damage {
+    halting: Mutex<Option<String>>,
+    /// The damaged file, or its database, and the error.
+    latent: Mutex<Option<(PathBuf, String)>>,
+}
 
 impl Damage {
     pub(super) fn get(&self) -> Option<String> {
-        self.0.lock().clone()
+        self.halting.lock().clone()
+    }
+
+    /// Latent damage ends when its file is deleted.
+    pub(super) fn latent(&self) -> Option<String> {
+        let (path, error) = self.latent.lock().clone()?;
+        path.exists().then_some(error)
+    }
+
+    pub(super) fn report_latent(&self, path: PathBuf, failure: &StoreFailure) {
+        if shows_damage(failure) {
+            *self.latent.lock() = Some((path, failure.0.clone()));
+        }
     }
 
     pub(super) fn report_read(&self, failure: &StoreFailure) {
         // There an error means only that the disk is needed.
         if !crate::memory_only::is_on() && shows_damage(failure) {
-            self.0.lock().get_or_insert_with(|| failure.0.clone());
+            self.halting.lock().get_or_insert_with(|| failure.0.clone());
         }
     }
 
@@ -54,6 +75,7 @@ impl Damage {
     }
 
     pub(super) fn clear(&self) {
-        *self.0.lock() = None;
+        *self.halting.lock() = None;
+        *self.latent.lock() = None;
     }
 }

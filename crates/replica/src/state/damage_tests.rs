@@ -40,7 +40,7 @@ fn the_scrub_finds_it() {
     assert!(passes_scrub(&filled_store()));
     for kind in KINDS {
         let store = damaged_store(kind);
-        assert!(!passes_scrub(&store) && store.rows.damage().is_some(), "{kind}");
+        assert!(!passes_scrub(&store) && store.rows.latent_damage().is_some(), "{kind}");
     }
 }
 
@@ -49,7 +49,7 @@ fn the_sender_of_a_snapshot_finds_it() {
     for kind in KINDS {
         let store = damaged_store(kind);
         let is_sent = store.rows.checkpoint().is_ok_and(|(_, snapshot)| copy(&snapshot).is_ok());
-        assert!(!is_sent && store.rows.damage().is_some(), "{kind}");
+        assert!(!is_sent && store.rows.latent_damage().is_some(), "{kind}");
     }
 }
 

@@ -110,6 +110,14 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
     /// Describes damage that only [`Self::install`] repairs, if there is any.
     fn damage(&self) -> Option<String>;
 
+    /// Describes a damaged file that no read has failed on so far.
+    fn latent_damage(&self) -> Option<String> {
+        None
+    }
+
+    /// Turns [`Self::latent_damage`] into [`Self::damage`].
+    fn escalate_latent_damage(&self) {}
+
     /// The bodies that are known to be damaged, each with its error. Readers cannot get them until
     /// they are repaired. The call also forgets damaged bodies that were deleted meanwhile.
     fn quarantine(&self) -> Vec<(BodyRef, String)>;
@@ -121,7 +129,7 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
     /// damaged.
     fn scrub_entries(&self, entries: &BTreeSet<u64>) -> Result<(), StoreFailure>;
 
-    /// Begins a pass over the files. What it finds becomes [`Self::damage`].
+    /// Begins a pass over the files. What it finds becomes [`Self::latent_damage`].
     fn scrub(&self) -> Result<RowScrub, StoreFailure> {
         Ok(Box::new(std::iter::empty()))
     }

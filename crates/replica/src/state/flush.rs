@@ -82,10 +82,15 @@ impl RowStore {
         self.read(read).inspect_err(|failure| self.damage.report_read(failure))
     }
 
-    /// Reports a damaged file of the database in `db_dir`, unless another one has replaced it.
-    pub(super) fn report_damage_in(&self, db_dir: &Path, failure: &StoreFailure) {
+    /// Reports latent damage in the database in `db_dir`, unless another one has replaced it.
+    pub(super) fn report_damage_in(
+        &self,
+        db_dir: &Path,
+        file: Option<&str>,
+        failure: &StoreFailure,
+    ) {
         if self.db().path() == db_dir {
-            self.damage.report_read(failure);
+            self.damage.report_latent(db_dir.join(file.unwrap_or_default()), failure);
         }
     }
 

@@ -51,7 +51,7 @@ impl RowSource for RowSnapshot<'_> {
         let stored = self.packed_rows()?.scan(Some((from, to)), is_descending, is_one_time);
         let frozen = self.frozen.iter().flat_map(|frozen| frozen.scan(&range));
         visit_merged(frozen, stored, is_descending, visit)
-            .inspect_err(|failure| self.rows.store.report_damage_in(self.db.path(), failure))
+            .inspect_err(|failure| self.rows.store.report_damage_in(self.db.path(), None, failure))
     }
 
     fn body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {

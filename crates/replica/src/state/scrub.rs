@@ -52,5 +52,5 @@ pub(super) fn scrub_file(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
         opened => file.verify(opened.map_err(failed)?),
     };
-    verified.inspect_err(|failure| store.report_damage_in(db_dir, failure))
+    verified.inspect_err(|failure| store.report_damage_in(db_dir, Some(&file.name), failure))
 }

@@ -18,7 +18,7 @@ use tercet_machine::StoreFailure;
 
 use super::bodies::BODIES_FILE;
 use super::file_checksums::{self, StoredFile};
-use crate::limits::BACKUP_CHUNK_BYTES;
+use crate::limits::{BACKUP_CHUNK_BYTES, SNAPSHOT_CHUNK_BYTES};
 
 /// A table or blob file never changes. It begins or ends with something random within so many bytes:
 /// the id of the session that wrote a table, or the nonce of a sealed body.
@@ -69,8 +69,8 @@ pub(super) trait SnapshotOrigin: Send + Sync {
     /// Whether a read has failed.
     fn has_failed(&self) -> bool;
 
-    /// Records that the snapshot cannot be read, and returns the reader's error.
-    fn fail(&self, failure: StoreFailure) -> io::Error;
+    /// Records that the snapshot, or this `file` of it, cannot be read, and returns the reader's error.
+    fn fail(&self, file: Option<&str>, failure: StoreFailure) -> io::Error;
 }
 
 /// Produces [`BODIES_FILE`] from the log.
@@ -134,9 +134,9 @@ impl SnapshotData {
         self.dir().map_or(Ok(Vec::new()), file_checksums::list)
     }
 
-    fn fail(&self, failure: StoreFailure) -> io::Error {
+    fn fail(&self, file: Option<&str>, failure: StoreFailure) -> io::Error {
         match &self.origin {
-            Some(origin) => origin.fail(failure),
+            Some(origin) => origin.fail(file, failure),
             None => io::Error::other(failure),
         }
     }
@@ -147,7 +147,7 @@ impl SnapshotData {
             return Err(io::Error::other("the rows of this replica are damaged"));
         }
 
-        let stored = self.stored_files().map_err(|failure| self.fail(failure))?;
+        let stored = self.stored_files().map_err(|failure| self.fail(None, failure))?;
         let unverified = Mutex::new(stored.into_iter().map(|it| (it.name.clone(), it)).collect());
         let bodies = self.origin.clone().map(SnapshotOrigin::open).transpose()?;
         let mut files = self.files.clone();
@@ -255,10 +255,24 @@ impl SnapshotReader {
         if let Some(file) = unverified.get(name)
             && let Some(dir) = self.data.dir()
         {
-            file.verify(File::open(dir.join(name))?).map_err(|failure| self.data.fail(failure))?;
+            file.verify(File::open(dir.join(name))?)
+                .map_err(|failure| self.data.fail(Some(name), failure))?;
             unverified.remove(name);
         }
         Ok(())
+    }
+
+    /// Verifies all files and bodies. Each step reads a chunk, and blocks the thread.
+    pub(crate) fn verify(&self) -> impl Iterator<Item = io::Result<()>> {
+        let mut files = self.files.iter().peekable();
+        let mut offset = 0;
+        std::iter::from_fn(move || {
+            while files.next_if(|file| offset >= file.bytes).is_some() {
+                offset = 0;
+            }
+            let chunk = self.read(&files.peek()?.name, offset, SNAPSHOT_CHUNK_BYTES);
+            Some(chunk.map(|chunk| offset += chunk.len() as u64))
+        })
     }
 
     /// Reads about `count` bytes of a file, and at least one. Fails if it is damaged. This blocks the thread.

@@ -98,7 +98,7 @@ impl CheckpointOrigin {
 impl SnapshotOrigin for CheckpointOrigin {
     fn open(self: Arc<Self>) -> io::Result<Box<dyn BodiesReader>> {
         let _hold = self.log.hold();
-        let (index, chunks) = self.open_index().map_err(|failure| self.fail(failure))?;
+        let (index, chunks) = self.open_index().map_err(|failure| self.fail(None, failure))?;
         let cursor = Mutex::default();
         Ok(Box::new(LogBodiesReader { source: self, index, chunks, cursor, _hold }))
     }
@@ -107,12 +107,12 @@ impl SnapshotOrigin for CheckpointOrigin {
         self.has_failed.load(Ordering::Relaxed)
     }
 
-    fn fail(&self, failure: StoreFailure) -> io::Error {
+    fn fail(&self, file: Option<&str>, failure: StoreFailure) -> io::Error {
         self.has_failed.store(true, Ordering::Relaxed);
         if is_corruption(&failure)
             && let Some(store) = self.store.upgrade()
         {
-            store.report_damage_in(&self.db_dir, &failure);
+            store.report_damage_in(&self.db_dir, file, &failure);
         }
         io::Error::other(failure)
     }
@@ -219,11 +219,11 @@ impl BodiesReader for LogBodiesReader {
 
     fn read(&self, offset: u64, count: usize) -> io::Result<Bytes> {
         let mut cursor = self.cursor.lock();
-        self.seek(&mut cursor, offset).map_err(|failure| self.source.fail(failure))?;
+        self.seek(&mut cursor, offset).map_err(|failure| self.source.fail(None, failure))?;
         if cursor.offset != offset {
             return Err(io::Error::other(format!("no body begins at offset {offset}")));
         }
-        self.read_chunk(&mut cursor, count).map_err(|failure| self.source.fail(failure))
+        self.read_chunk(&mut cursor, count).map_err(|failure| self.source.fail(None, failure))
     }
 }
 

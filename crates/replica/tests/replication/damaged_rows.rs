@@ -6,12 +6,14 @@ use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use tercet_machine::{BodyRef, ShardId};
-use tercet_replica::{ProposeError, ScrubSchedule, Volume, read_file};
+use tercet_replica::{ProposeError, ScrubSchedule, Volume, read_file, verify_backup_files};
 
+use crate::export::collect_parts;
 use crate::loopback::{DEADLINE, LoopbackCluster, body, wait_for, write};
 use crate::register::Command;
 use crate::scrub::wait_for_full_pass;
@@ -103,6 +105,59 @@ async fn two_damaged_replicas_are_repaired_from_the_third() {
     }
 
     write_and_converge(&cluster).await;
+    cluster.stop_all().await;
+}
+
+/// Whether a node exports its copy for a backup. What it exports must be intact.
+async fn exports_backup(cluster: &LoopbackCluster, node: u64) -> bool {
+    let export = cluster.nodes[&node].replica.export(SHARD, None, Vec::new());
+    let Ok(mut parts) = collect_parts(export.expect("the node has the shard")).await else {
+        return false;
+    };
+    parts.retain(|part| !part.file.is_empty());
+
+    let pieces = futures::stream::iter(parts).map(|part| Ok((part.file, part.data)));
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    verify_backup_files(pieces.boxed(), scratch.path().to_owned()).await.expect("a good backup");
+    true
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_that_finds_all_replicas_damaged_leaves_one_serving() {
+    let cluster = start().await;
+    for node in 1..=3 {
+        flip_bits(&cluster, node, BLOB, 52);
+    }
+    for node in 1..=3 {
+        assert!(!exports_backup(&cluster, node).await);
+    }
+
+    // The replicas have time to ask each other.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let damage = wait_for("a damaged replica leads", || {
+        let mut shards = (1..=3).map(|node| cluster.shard(node, SHARD));
+        shards.find(|shard| shard.is_active_leader())?.status().repairing
+    })
+    .await;
+    assert!(damage.contains("no intact replica"), "{damage}");
+    propose_until_known(&cluster, &write(6, 1)).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_with_a_damaged_body_in_its_log_gives_no_hash_before_its_repair() {
+    let cluster = LoopbackCluster::start(1).await;
+    propose_until_known(&cluster, &Command::Write { client: 5, number: 1, body: body(1) }).await;
+    cluster.converge(SHARD).await;
+    let node = cluster.follower(SHARD).await;
+    crate::scrub::flip_bit(&cluster, node, &body(1));
+
+    let replica = &cluster.nodes[&node].replica;
+    let hash = || collect_parts(replica.export_hash(SHARD, None).expect("the node has the shard"));
+    hash().await.expect_err("a body is damaged");
+    let status = || cluster.shard(node, SHARD).status();
+    wait_for("the body is repaired", || status().repairing.is_none().then_some(())).await;
+    hash().await.expect("all is intact");
     cluster.stop_all().await;
 }
 
@@ -241,6 +296,9 @@ async fn the_scrub_leads_to_a_repair_wherever_a_bit_flips() {
 
         let node = rng.random_range(1..=3);
         wait_for("a bit is flipped", || flip_random_bit(&cluster, node, &mut rng)).await;
+        if !exports_backup(&cluster, node).await {
+            eprintln!("node {node} has refused a backup");
+        }
         wait_for_full_pass(&cluster, node).await;
         wait_for("the damage is repaired", || {
             let status = cluster.shard(node, SHARD).status();

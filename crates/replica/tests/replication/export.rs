@@ -25,7 +25,7 @@ fn write_with_body(number: u64) -> Command {
     }
 }
 
-async fn collect_parts(mut export: ExportStream) -> Result<Vec<ExportPart>, String> {
+pub(crate) async fn collect_parts(mut export: ExportStream) -> Result<Vec<ExportPart>, String> {
     let mut parts = Vec::new();
     while let Some(part) = export.recv().await {
         parts.push(part.map_err(|error| error.to_string())?);

@@ -48,7 +48,7 @@ pub(crate) async fn wait_for_full_pass(cluster: &LoopbackCluster, node: u64) {
 }
 
 /// Flips one bit of the first occurrence of `bytes` in a running node's first segment.
-fn flip_bit(cluster: &LoopbackCluster, node: u64, bytes: &[u8]) {
+pub(crate) fn flip_bit(cluster: &LoopbackCluster, node: u64, bytes: &[u8]) {
     let path = cluster.data_dir(node).join("log/segment-00000000000000000001");
     let segment = std::fs::read(&path).expect("the segment exists");
     let offset = segment
