@@ -91,10 +91,23 @@ pub static ATTRIBUTES: &[Attribute] = &[
         name: "retention",
         json_name: "retention_s",
         label: "Retention",
-        help: "Messages older than this are deleted; at most 15d",
+        help: "Messages older than this become dead letters, or are deleted if the queue has no \
+               dead-letter queue; at most 15d",
         default: "4d",
         is_tag: false,
         field: Field::Seconds(|queue| &mut queue.retention_s),
+    },
+    Attribute {
+        name: "drop-expired",
+        json_name: "drop_expired",
+        label: "Delete expired messages despite a dead-letter queue",
+        help: "Delete messages at the end of the retention even if there is a dead-letter queue, as SQS does",
+        default: "false",
+        is_tag: true,
+        field: Field::Switch {
+            select: |queue| &mut queue.drop_expired,
+            off_help: "Move messages to the dead-letter queue at the end of the retention",
+        },
     },
     Attribute {
         name: "rewind",
@@ -224,6 +237,16 @@ pub static ATTRIBUTES: &[Attribute] = &[
     },
 ];
 
+const OVERRIDABLE: [&str; 7] = [
+    "retention",
+    "max-in-flight",
+    "max-rate",
+    "tenant-max-in-flight",
+    "tenant-max-rate",
+    "backoff",
+    "paused",
+];
+
 /// The deduplication window of a new FIFO queue.
 const FIFO_DEDUP_WINDOW_S: u32 = 300;
 
@@ -244,6 +267,11 @@ pub fn defaults(is_fifo: bool) -> QueueAttributes {
 /// The attributes that SQS has as tags.
 pub fn tag_attributes() -> impl Iterator<Item = &'static Attribute> {
     ATTRIBUTES.iter().filter(|attribute| attribute.is_tag)
+}
+
+/// The attributes that an operator can override.
+pub fn overridable_attributes() -> impl Iterator<Item = &'static Attribute> {
+    ATTRIBUTES.iter().filter(|attribute| attribute.can_be_overridden())
 }
 
 /// The value of an attribute. It prints in the form that [`Attribute::set`] takes.
@@ -280,6 +308,12 @@ impl Attribute {
     #[must_use]
     pub fn named(name: &str) -> Option<&'static Self> {
         ATTRIBUTES.iter().find(|attribute| attribute.name == name)
+    }
+
+    /// Whether an operator can override it.
+    #[must_use]
+    pub fn can_be_overridden(&self) -> bool {
+        OVERRIDABLE.contains(&self.name)
     }
 
     /// Its value in `queue`, or `None` if its field is absent.

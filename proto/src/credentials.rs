@@ -1,11 +1,14 @@
-//! The key pair of a client, sent with each call as `authorization: Basic BASE64(id ":" secret)`.
+//! The key pair of a client, sent with each call as `authorization: Basic BASE64(id ":" secret)`. For a role,
+//! the id is `role/NAME`, and the secret is a token of an issuer that the role trusts.
 //!
 //! Secrets are sent only over TLS or to loopback addresses, and are never printed.
 
 use std::fmt::{self, Debug, Formatter};
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -21,6 +24,10 @@ use crate::traces;
 /// The header with the credentials.
 pub const AUTHORIZATION: &str = "authorization";
 const SCHEME: &str = "Basic ";
+/// The id of a role is this and its name.
+pub const ROLE_PREFIX: &str = "role/";
+/// How often a file with credentials is read again, at most.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A channel that adds credentials to each call.
 pub type Authorized = InterceptedService<Channel, CallCredentials>;
@@ -35,18 +42,31 @@ pub struct KeyFileError {
     pub reason: String,
 }
 
-/// A key pair: id and secret.
-#[derive(Clone, PartialEq, Eq)]
+/// A key pair, or a role and a token for it. If they are from a file, calls follow its changes.
+#[derive(Clone, Eq)]
 pub struct Credentials {
     id: String,
     secret: String,
+    source: Option<Source>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+enum Source {
+    KeyFile(PathBuf),
+    TokenFile(PathBuf),
+}
+
+impl PartialEq for Credentials {
+    fn eq(&self, other: &Self) -> bool {
+        self.id == other.id && self.secret == other.secret
+    }
 }
 
 impl Credentials {
     /// Creates a key pair.
     #[must_use]
     pub fn new(id: impl Into<String>, secret: impl Into<String>) -> Self {
-        Self { id: id.into(), secret: secret.into() }
+        Self { id: id.into(), secret: secret.into(), source: None }
     }
 
     /// Reads a file that contains the id and the secret, separated by white space. Fails if the
@@ -62,8 +82,48 @@ impl Credentials {
         }
         let text = std::fs::read_to_string(file).map_err(|error| to_error(error.to_string()))?;
         match text.split_whitespace().collect::<Vec<_>>()[..] {
-            [id, secret] => Ok(Self::new(id, secret)),
+            [id, secret] => {
+                Ok(Self { source: Some(Source::KeyFile(file.to_owned())), ..Self::new(id, secret) })
+            }
             _ => Err(to_error("expected a key id and a secret, separated by a space".to_owned())),
+        }
+    }
+
+    /// Assumes a role, given by its name or its ARN, with the OIDC token in a file. Kubernetes keeps such a file
+    /// up to date. Fails if it is unreadable or empty.
+    pub fn of_role(role: &str, token_file: &Path) -> Result<Self, KeyFileError> {
+        let file = token_file.display().to_string();
+        let token = match std::fs::read_to_string(token_file) {
+            Ok(text) if !text.trim().is_empty() => text.trim().to_owned(),
+            Ok(_) => return Err(KeyFileError { file, reason: "it has no token".to_owned() }),
+            Err(error) => return Err(KeyFileError { file, reason: error.to_string() }),
+        };
+
+        let name = role.rsplit('/').next().unwrap_or(role);
+        let source = Some(Source::TokenFile(token_file.to_owned()));
+        Ok(Self { id: format!("{ROLE_PREFIX}{name}"), secret: token, source })
+    }
+
+    /// The key pair or the role that the SDKs of AWS would take from the environment, if there is one. Fails as
+    /// [`Self::of_role`] does.
+    pub fn from_aws_environment() -> Result<Option<Self>, KeyFileError> {
+        if let Some(id) = variable("AWS_ACCESS_KEY_ID")
+            && let Some(secret) = variable("AWS_SECRET_ACCESS_KEY")
+        {
+            return Ok(Some(Self::new(variable("AWS_SESSION_TOKEN").unwrap_or(id), secret)));
+        }
+
+        match (variable("AWS_ROLE_ARN"), variable("AWS_WEB_IDENTITY_TOKEN_FILE")) {
+            (Some(role), Some(file)) => Self::of_role(&role, Path::new(&file)).map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    /// What their file has now. `None` without a file, and while it is being replaced.
+    fn reload(&self) -> Option<Self> {
+        match self.source.as_ref()? {
+            Source::KeyFile(file) => Self::read(file).ok(),
+            Source::TokenFile(file) => Self::of_role(&self.id, file).ok(),
         }
     }
 
@@ -100,12 +160,42 @@ impl Debug for Credentials {
     }
 }
 
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// The `authorization` header of credentials that may change.
+#[derive(Debug)]
+struct CurrentHeader {
+    credentials: Credentials,
+    /// It is marked as sensitive, so that it is not printed.
+    value: AsciiMetadataValue,
+    reload_at: Instant,
+}
+
+impl CurrentHeader {
+    fn new(credentials: Credentials) -> Self {
+        let mut value = AsciiMetadataValue::try_from(credentials.header())
+            .expect("Base64 is valid in a header");
+        value.set_sensitive(true);
+        Self { credentials, value, reload_at: Instant::now() }
+    }
+
+    fn get(&mut self) -> AsciiMetadataValue {
+        if self.credentials.source.is_some() && Instant::now() >= self.reload_at {
+            if let Some(credentials) = self.credentials.reload() {
+                *self = Self::new(credentials);
+            }
+            self.reload_at = Instant::now() + RELOAD_INTERVAL;
+        }
+        self.value.clone()
+    }
+}
+
 /// Adds the key pair and the current trace to each call.
 #[derive(Clone, Debug)]
 pub struct CallCredentials {
-    /// The value of the `authorization` header. It is marked as sensitive, so that it is not
-    /// printed.
-    header: Option<AsciiMetadataValue>,
+    header: Option<Arc<Mutex<CurrentHeader>>>,
     /// Whether the secret may be sent: the connection uses TLS or goes to a loopback address.
     is_secure: bool,
 }
@@ -115,12 +205,7 @@ impl CallCredentials {
     /// uses TLS.
     #[must_use]
     pub fn new(credentials: Option<&Credentials>, address: &str, is_encrypted: bool) -> Self {
-        let header = credentials.and_then(|credentials| {
-            // This cannot fail, because Base64 contains only characters that headers allow.
-            let mut header = AsciiMetadataValue::try_from(credentials.header()).ok()?;
-            header.set_sensitive(true);
-            Some(header)
-        });
+        let header = credentials.map(|it| Arc::new(Mutex::new(CurrentHeader::new(it.clone()))));
         Self { header, is_secure: is_encrypted || is_loopback_address(address) }
     }
 }
@@ -135,7 +220,9 @@ impl Interceptor for CallCredentials {
             let text = "sending a key pair to another machine requires TLS; configure certificates";
             return Err(outcome::not_applied(text, Hint::default()));
         }
-        request.metadata_mut().insert(AUTHORIZATION, header.clone());
+
+        let value = header.lock().unwrap_or_else(PoisonError::into_inner).get();
+        request.metadata_mut().insert(AUTHORIZATION, value);
         Ok(request)
     }
 }

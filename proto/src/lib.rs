@@ -5,6 +5,7 @@
 //! See `proto/README.md` for the services and for the outcomes of failed calls.
 
 pub mod attributes;
+mod books;
 pub mod codec;
 pub mod controls;
 pub mod credentials;
@@ -12,6 +13,7 @@ mod grants;
 pub mod ids;
 pub mod limits;
 pub mod outcome;
+mod retention;
 pub mod rpc;
 pub mod sqs;
 pub mod traces;

@@ -9,6 +9,8 @@ use crate::queue::v1::Message;
 pub const ACCOUNT: &str = "000000000000";
 /// The region in ARNs if no request names one.
 pub const DEFAULT_REGION: &str = "us-east-1";
+/// The header of `/healthz` with the port at which the same host serves gRPC to applications.
+pub const GRPC_PORT_HEADER: &str = "tercet-grpc-port";
 /// The system attribute that a producer can set. It is stored as a header.
 pub const TRACE_HEADER: &str = "AWSTraceHeader";
 /// The most messages that one receive of SQS returns.

@@ -128,9 +128,16 @@ impl Client {
     ///
     /// Takes 1 to 128 messages and returns their ids in order. The current trace is propagated in a
     /// header.
-    pub async fn send(
+    pub async fn send(&self, queue: &str, messages: Vec<NewMessage>) -> Result<SendReply, Error> {
+        self.send_with_key(queue, String::new(), messages).await
+    }
+
+    /// As [`Self::send`]. For five minutes, another send with the same `idempotency_key` stores nothing and
+    /// gets the first reply, also if it comes from another process.
+    pub async fn send_with_key(
         &self,
         queue: &str,
+        idempotency_key: String,
         mut messages: Vec<NewMessage>,
     ) -> Result<SendReply, Error> {
         let span = tercet_proto::child_span!(
@@ -140,7 +147,12 @@ impl Client {
         );
         let sending = async {
             messages.iter_mut().for_each(|message| traces::inject(&mut message.headers));
-            let call = SendRequest { queue: queue.to_owned(), messages, ..SendRequest::default() };
+            let call = SendRequest {
+                queue: queue.to_owned(),
+                messages,
+                idempotency_key,
+                ..SendRequest::default()
+            };
             self.run(call, CallTarget::Queue(queue)).await
         };
         traces::run(span, sending).await

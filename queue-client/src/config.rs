@@ -23,7 +23,7 @@ pub struct ClientConfig {
     pub keepalive_interval: Duration,
     /// Time after which a connection without a keep-alive response is closed.
     pub keepalive_timeout: Duration,
-    /// The key pair for all calls. A local cluster may accept calls without one. Without
+    /// The key pair or the role for all calls. A local cluster may accept calls without one. Without
     /// [`Self::tls`] it is sent to loopback addresses only.
     pub credentials: Option<Credentials>,
     /// The trusted certificate authorities, and optionally a client certificate. Their files are

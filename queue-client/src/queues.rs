@@ -5,7 +5,7 @@ use tercet_proto::queue::v1::{
     CancelMigrationRequest, CreateQueueReply, CreateQueueRequest, DeleteQueueRequest,
     GetMigrationReply, GetMigrationRequest, GetQueueReply, GetQueueRequest, ListQueuesReply,
     ListQueuesRequest, MigrateQueueRequest, Override, PurgeQueueRequest, QueueAttributes,
-    SetQueueAttributesRequest,
+    SetQueueAttributesReply, SetQueueAttributesRequest,
 };
 
 use crate::client::Client;
@@ -90,6 +90,23 @@ impl Client {
             ..SetQueueAttributesRequest::default()
         };
         Box::pin(self.run(call, CallTarget::Queue(queue))).await.map(drop)
+    }
+
+    /// Tells which messages a change of attributes and overrides would delete. It changes nothing.
+    pub async fn preview_queue_change(
+        &self,
+        queue: &str,
+        attributes: QueueAttributes,
+        overrides: Vec<Override>,
+    ) -> Result<SetQueueAttributesReply, Error> {
+        let call = SetQueueAttributesRequest {
+            queue: queue.to_owned(),
+            attributes: Some(attributes),
+            overrides,
+            dry_run: true,
+            ..SetQueueAttributesRequest::default()
+        };
+        Box::pin(self.run(call, CallTarget::Queue(queue))).await
     }
 
     /// Deletes a queue with all its messages.

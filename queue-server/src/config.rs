@@ -70,6 +70,10 @@ pub struct Config {
     /// SNS. Default: this node's own.
     #[arg(long, value_name = "URL", value_parser = parse_base_url)]
     pub public_url: Option<String>,
+    /// Port at which the load balancer serves gRPC. `tercet run` finds it through the endpoint of SQS.
+    /// Default: that of --public-grpc, or else of --grpc.
+    #[arg(long, value_name = "PORT")]
+    pub advertised_grpc_port: Option<u16>,
     /// URL that notifications of SNS name as the folder of their certificate, for libraries that
     /// demand a certain host. Default: /sns under the public URL.
     #[arg(long, value_name = "URL", value_parser = parse_base_url)]
@@ -231,6 +235,11 @@ pub enum Protection {
 }
 
 impl Config {
+    /// See [`Self::advertised_grpc_port`].
+    pub(crate) fn grpc_port_for_clients(&self) -> u16 {
+        self.advertised_grpc_port.unwrap_or(self.public_grpc.unwrap_or(self.grpc).port())
+    }
+
     /// Returns an explanation for the operator if this configuration is invalid.
     #[must_use]
     pub fn validation_error(&self) -> Option<String> {

@@ -192,12 +192,13 @@ pub(crate) async fn serve(
     let service = QueueService::new(Arc::clone(&node));
     tercet_runtime::spawn(QuotaMonitor::new(Arc::clone(&node)).run());
     replica.set_forwarded_call_handler(Arc::new(ForwardedCalls::new(&service)));
-    let authentication = CallAuthentication::new(Arc::clone(&keys), config.keyless)
-        .with_operator_certificates(config.operator_certificates);
     let cmq = Cmq { service: service.clone(), tcp_addresses: config.tcp_routes() };
     let cmq_http = CmqHttp::new(cmq.clone(), Arc::clone(&keys)).router();
     let federation = Federation::new(&config.oidc_issuers, Arc::clone(&keys));
     let federation = Arc::new(federation.map_err(RunError::Config)?);
+    let authentication = CallAuthentication::new(Arc::clone(&keys), config.keyless)
+        .with_operator_certificates(config.operator_certificates)
+        .with_federation(Arc::clone(&federation));
     tercet_runtime::spawn(watch_issuers(Arc::clone(&federation), service.clone(), stopped.clone()));
     let console =
         Console::new(service.clone(), Arc::clone(&keys), &config).router(Arc::clone(&federation));
@@ -210,8 +211,8 @@ pub(crate) async fn serve(
             keys,
         ));
     }
-    let others =
-        http_router(service.clone(), metrics_access).merge(cmq_http).merge(console).merge(routes);
+    let probes = http_router(service.clone(), metrics_access, config.grpc_port_for_clients());
+    let others = probes.merge(cmq_http).merge(console).merge(routes);
     let http_api = HttpApi {
         guard: Guard::new(&config),
         sqs: sqs.with_chaos(chaos).with_federation(federation),

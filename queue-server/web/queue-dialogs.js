@@ -67,7 +67,8 @@ export function describeRedrive(job) {
   const total = Math.max(job.visible_at_start, job.scanned);
   const end = job.is_stopped ? "Stopped" : "Finished";
   const state = job.is_ended ? end : `Running, ${job.scanned} of ${total} scanned`;
-  return `${state}: ${result}.${job.blocked ? ` Blocked: ${job.blocked}` : ""}`;
+  const left = job.left_behind ? ` Left behind: ${job.left_behind}.` : "";
+  return `${state}: ${result}.${left}${job.blocked ? ` Blocked: ${job.blocked}` : ""}`;
 }
 
 /** A failed poll, as during an election, does not end the redrive. */
@@ -150,6 +151,34 @@ export function TenantDialog({ queue, tenant, deletes, onClose }) {
 
 function ConfirmationField() {
   return html`<${Field} label="Type the queue's name to confirm" name="confirmation" required />`;
+}
+
+/**
+ * A change of a queue that may delete messages. Returns the function that posts it, and a field in
+ * which the operator confirms, once the server has reported a loss.
+ */
+export function useGuardedChange(path) {
+  const [askedAbout, setAskedAbout] = useState("");
+  async function change(fields, typed) {
+    // A confirmation holds only for the change whose loss was shown.
+    const confirmation = askedAbout === JSON.stringify(fields) ? typed : undefined;
+    const { would_delete: loss } = await post(path, { ...fields, confirmation });
+    if (!loss) return;
+    setAskedAbout(JSON.stringify(fields));
+    throw new Error(`With this change the queue deletes ${loss}. This cannot be undone.`);
+  }
+  return { change, confirmationField: askedAbout && html`<${ConfirmationField} />` };
+}
+
+export function EndRetentionOverrideDialog({ queue, onClose }) {
+  const { change, confirmationField } = useGuardedChange("queue/override/remove");
+  const remove = (values) => change({ queue, tenant: "", name: "retention" }, values.confirmation);
+  return html`
+    <${FormDialog} title="Shorten the retention of ${queue}" actions=${[["Remove", remove]]} onClose=${onClose}>
+      <p>Without the override, the queue's own retention applies again.</p>
+      ${confirmationField}
+    <//>
+  `;
 }
 
 export function PurgeDialog({ queue, onClose }) {

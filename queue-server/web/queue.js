@@ -10,6 +10,7 @@ import { Consumers, Schedules, Tenants, Waits } from "./inspection.js";
 import { MessageList } from "./messages.js";
 import {
   DeleteQueueDialog,
+  EndRetentionOverrideDialog,
   PurgeDialog,
   ReceiveDialog,
   RedriveDialog,
@@ -40,16 +41,13 @@ function OverrideNote({ queue, details, override: { tenant, name, value, until_m
     ? `for ${formatDuration(Math.max(until - details.now_ms, 0))} more`
     : "until it is removed";
   const remove = () => post("queue/override/remove", { queue, tenant, name });
+  const texts = { label: "Remove", description: `Remove the override of ${subject}` };
+  const button = name === "retention"
+    ? html`<${DialogButton} ...${texts} dialog=${EndRetentionOverrideDialog} queue=${queue} />`
+    : html`<${ActionButton} ...${texts} action=${remove} />`;
   return html`<div class="note toolbar">
     <span class="grow">${`Override: ${subject} is ${value}, ${end}.`}</span>
-    ${
-      details.may_operate &&
-      html`<${ActionButton}
-        label="Remove"
-        description="Remove the override of ${subject}"
-        action=${remove}
-      />`
-    }
+    ${details.may_operate && button}
   </div>`;
 }
 
@@ -57,10 +55,12 @@ function OverrideNote({ queue, details, override: { tenant, name, value, until_m
 function Notes({ queue, details }) {
   const { paused, overrides, redrive, dead_letter_blocked: blocked } = details;
   const stop = () => post("redrive/stop", { queue });
-  const waiting = plural(details.dead_letters_waiting, "dead letter");
+  const { dead_letters_waiting: count, retention_warning: warning } = details;
+  const waiting = count ? plural(count, "dead letter") : "Expired messages";
   return html`
     ${paused && html`<p class="note info">The queue is paused: sends go on, and receives return nothing.</p>`}
     ${overrides.map((override) => html`<${OverrideNote} ...${{ queue, details, override }} />`)}
+    ${warning && html`<p class="note">${`With these settings ${warning}.`}</p>`}
     ${blocked && html`<p class="note bad">${`${waiting} cannot be moved: ${blocked}`}</p>`}
     ${
       redrive?.is_ended === false &&

@@ -5,6 +5,7 @@ import { post } from "./api.js";
 import { Card, Properties, QueueLink } from "./components.js";
 import { formatBytes, formatCount, formatDateTime, formatDuration, route } from "./format.js";
 import { Checkbox, CmqFields, Field, FormDialog } from "./forms.js";
+import { useGuardedChange } from "./queue-dialogs.js";
 
 const formatSeconds = (seconds) =>
   seconds > 0 && seconds % 60 === 0 ? formatDuration(seconds * 1000) : `${seconds} s`;
@@ -40,11 +41,11 @@ function parseTenants(text = "") {
 const REWIND = "rewind_s";
 
 /** The value in effect, or nothing if the attribute is off. */
-function describeAttribute({ attributes, overrides }, { name, kind }) {
+function describeAttribute({ attributes, overrides }, { name, kind, override_name: overrideName }) {
   const value = attributes[name];
   const isOff = [false, "none"].includes(value) || (name === REWIND && !value);
   const declared = isOff ? "" : KINDS[kind].format(value);
-  const override = overrides.find((it) => !it.tenant && it.name.replaceAll("-", "_") === name);
+  const override = overrides.find((it) => !it.tenant && it.name === overrideName);
   if (!override) return declared;
   if (kind === "switch") return `${override.value === "true" ? "on" : "off"} (an override)`;
   return `${override.value} (an override; declared: ${declared || "none"})`;
@@ -187,9 +188,9 @@ function editedAttributes(fields, before, values) {
 
 export function EditQueueDialog({ queue, attributes: latest, fields, onClose }) {
   const [attributes] = useState(latest);
-  async function save(values) {
-    await post("queue/update", { queue, attributes: editedAttributes(fields, attributes, values) });
-  }
+  const { change, confirmationField } = useGuardedChange("queue/update");
+  const save = ({ confirmation, ...values }) =>
+    change({ queue, attributes: editedAttributes(fields, attributes, values) }, confirmation);
   const input = (field) =>
     html`<${AttributeField} field=${field} value=${attributes[field.name]} />`;
   const ofDelivery = fields.filter((field) => field.controls_delivery);
@@ -228,6 +229,7 @@ export function EditQueueDialog({ queue, attributes: latest, fields, onClose }) 
           value=${attributes.transaction?.max_checks}
         />
       <//>
+      ${confirmationField}
     <//>
   `;
 }

@@ -108,6 +108,27 @@ def check_sdks(work):
     node.stdin.close()
 
 
+def check_lambda_handler(work):
+    """`tercet run`, and so the Rust client, has only the variables of a pod, and follows the token's file."""
+    (work / "orders.py").write_text("def handler(event, _):\n    print(*(it['body'] for it in event['Records']), flush=True)\n")
+    command = ["tercet", "run", "orders", "--", sys.executable, "-m", "awslambdaric", "orders.handler"]
+    (work / "stranger").write_text(new_token(namespace="other"))
+    refused = subprocess.run(command, env=os.environ | {"AWS_WEB_IDENTITY_TOKEN_FILE": "stranger"}, capture_output=True, timeout=60)
+    assert b"no role role/orders trusts" in refused.stderr, refused
+
+    runner = subprocess.Popen(["timeout", "90", *command], stdout=subprocess.PIPE, text=True)
+    run("kubectl", "create", "serviceaccount", "runner", "--namespace=shop")
+    for body in ["first", "second"]:
+        tercet("queue", "send", "orders", body)
+        assert any(body in line for line in runner.stdout)
+        (work / "token").write_text(new_token("runner"))
+        time.sleep(2)
+        tercet("role", "end-sessions", "orders")
+    runner.terminate()
+    runner.wait()
+    assert "system:serviceaccount:shop:runner" in (work / "tercet.log").read_text()
+
+
 def check_profile(work):
     """A program that also uses AWS has Tercet in a profile, as docs/operate/moving.md shows."""
     page = (ROOT / "docs/operate/moving.md").read_text(encoding="utf-8")
@@ -200,7 +221,7 @@ def check_sessions(work):
 def test(work):
     os.chdir(work)
     os.environ.update(AWS_ENDPOINT_URL=ENDPOINT, AWS_REGION="us-east-1", AWS_DEFAULT_REGION="us-east-1", AWS_EC2_METADATA_DISABLED="true")
-    for step in (start_servers, check_sdks, check_profile, check_forgeries, check_sessions):
+    for step in (start_servers, check_sdks, check_lambda_handler, check_profile, check_forgeries, check_sessions):
         step(work)
 
 

@@ -87,6 +87,7 @@ def rotate_the_key_pair():
     key_id, _ = Path("application.key").read_text().split()
     secret = tercet("key", "rotate", key_id, "--overlap", f"{OVERLAP_S}s")["secret"]
     Path("new.key").write_text(f"{key_id} {secret}\n")
+    Path("new.key").chmod(0o600)
     Path("new.key").replace("application.key")
     time.sleep(OVERLAP_S)
 
@@ -109,9 +110,8 @@ def main(folders):
         feeder.result()
         example.check()
 
-    # The Rust client reads its key pair only once.
     rotate_the_key_pair()
-    for example in examples[1:]:
+    for example in examples:
         example.send()
         example.check()
 

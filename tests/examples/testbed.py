@@ -75,13 +75,19 @@ def generated_haproxy_files():
 
 
 def start_load_balancer():
-    """Starts HAProxy, and sets the variables of the examples. Only addresses, paths and the user differ."""
+    """Starts HAProxy, and sets the variables of the examples and the endpoint of SQS.
+
+    Only addresses, paths, the certificate and the user differ from the generated configuration.
+    """
     files = generated_haproxy_files()
-    Path("tercet.pem").write_text(files["tercet.pem"])
+    Path("tercet.pem").write_text(Path("certs/1/tls.crt").read_text() + Path("certs/1/tls.key").read_text())
     port = free_port()
+    https_port = free_port()
     replacements = {
         "  user haproxy\n  group haproxy\n": "defaults\n  source 127.0.0.2\n",
-        "bind :443": f"bind unix@{Path('https').resolve()}",
+        "bind :443": f"bind 127.0.0.1:{https_port}",
+        # The nodes advertise the port of the balancer of `tercet dev up`.
+        "  option forwardfor\n": f"  option forwardfor\n  http-response set-header tercet-grpc-port {port}\n",
         "bind :7443": f"bind 127.0.0.1:{port}",
         "/etc/haproxy/tercet.pem": "tercet.pem",
         "/etc/haproxy/tercet-ca.crt": "certs/authority/ca.crt",
@@ -98,6 +104,7 @@ def start_load_balancer():
     Program("haproxy", ["/usr/sbin/haproxy", "-db", "-f", "haproxy.cfg"])
 
     tercet("key", "create", "--grant", "*=send,receive", "--out", "application.key")
+    os.environ["AWS_ENDPOINT_URL"] = f"https://127.0.0.1:{https_port}"
     os.environ["QUEUE_ADDRESS"] = f"127.0.0.1:{port}"
     os.environ["QUEUE_CERTS"] = str(Path("certs/authority").resolve())
     os.environ["QUEUE_KEY"] = str(Path("application.key").resolve())

@@ -36,7 +36,7 @@ def prepare_handler(language, node_modules=None):
     if language == "python":
         return [sys.executable, "-m", "awslambdaric", "orders.handler"]
     Path("node_modules").symlink_to(node_modules)
-    return ["node_modules/.bin/aws-lambda-ric", "orders.handler"]
+    return ["node_modules/.bin/node", "node_modules/.bin/aws-lambda-ric", "orders.handler"]
 
 
 def read_booked():

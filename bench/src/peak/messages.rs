@@ -153,7 +153,12 @@ impl Messages {
                     Ok(ReceiveReply { messages: [message] }) => {
                         state.received.push_back((index, message.receipt_handle));
                     }
-                    Err(_) => state.empty += 1,
+                    // An overloaded node ends a receive empty. Its message is still there.
+                    Err(_) => {
+                        state.empty += 1;
+                        state.stored.push_back(index);
+                        return (kind, Outcome::NotApplied);
+                    }
                 }
             }
             (DELETE, Outcome::NotApplied, _) => state.received.push_back((index, handle)),

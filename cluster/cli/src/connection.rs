@@ -30,7 +30,8 @@ pub struct CredentialFiles {
     #[arg(long, env = "TERCET_KEY", value_name = "FILE", global = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
-    /// Directory with certificates: ca.crt, tls.crt and tls.key. A local cluster has its own.
+    /// Directory with certificates: ca.crt, tls.crt and tls.key. For the public address, the file ca.crt
+    /// is enough. A local cluster has its own.
     #[arg(long, env = "TERCET_CERTS", value_name = "DIR", global = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certs: Option<PathBuf>,
@@ -104,7 +105,8 @@ pub(crate) async fn probe(address: &str, certs: &Path) -> Result<(), Error> {
     reply.map(drop).map_err(|status| Error::call::<&str>(address)(status.message()))
 }
 
-fn configure_with(
+/// As [`configure`], with a key pair for the case that no file has one.
+pub(crate) fn configure_with(
     cluster_files: &CredentialFiles,
     default_key: Option<Credentials>,
 ) -> Result<(), Error> {

@@ -65,6 +65,11 @@ impl HttpTarget {
         self.try_send(Method::POST, body).await.map_err(|error| error.to_string())
     }
 
+    /// Gets the URL. It has no timeout.
+    pub(crate) async fn get(&self) -> Result<Response<Bytes>, String> {
+        self.try_send(Method::GET, Bytes::new()).await.map_err(|error| error.to_string())
+    }
+
     /// The same with any method, and without the headers of the response.
     pub(crate) async fn send(
         &self,

@@ -35,6 +35,7 @@ mod key;
 mod kubernetes;
 pub mod limits;
 pub mod local;
+mod losses;
 mod message;
 mod names;
 pub mod node;

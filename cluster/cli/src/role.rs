@@ -7,7 +7,7 @@ use clap::Subcommand;
 use tercet_proto::admin::v1::{
     CreateRoleRequest, GrantKeyRequest, Key, KeyGrant, RevokeKeyRequest, RotateKeyRequest, Trust,
 };
-use tercet_proto::credentials::Authorized;
+use tercet_proto::credentials::{Authorized, ROLE_PREFIX};
 use tercet_proto::rpc;
 use tonic::Status;
 
@@ -16,8 +16,6 @@ use crate::output::{Confirmation, Record};
 use crate::queue::inflows;
 use crate::target::CommonOptions;
 use crate::{key, units};
-
-const ROLE_PREFIX: &str = "role/";
 
 /// Commands of `tercet role`.
 #[derive(Debug, Subcommand)]

@@ -22,7 +22,8 @@ use tercet_admin::FORMAT_VERSION;
 use tercet_admin::health::other_format_version;
 use tercet_admin::problem_list::quoted;
 use tercet_client::Client;
-use tercet_proto::admin::v1::StatusReply;
+use tercet_proto::admin::v1::admin_client::AdminClient;
+use tercet_proto::admin::v1::{StatusReply, StatusRequest};
 use tercet_proto::credentials::Authorized;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
@@ -32,7 +33,7 @@ use crate::cluster_dir::{ClusterDir, ClusterFile, DEFAULT_DIR, NodeEntry, NodeKi
 use crate::connection::{self, CredentialFiles};
 use crate::context::Contexts;
 use crate::error::Error;
-use crate::limits::{CALL_TIMEOUT, DEV_GRPC_PORT, DEV_PROBE_TIMEOUT};
+use crate::limits::{CALL_TIMEOUT, DEV_GRPC_PORT, DEV_PROBE_TIMEOUT, STATUS_TIMEOUT};
 use crate::local;
 use crate::output::Output;
 use crate::safeguard;
@@ -151,8 +152,10 @@ impl ClusterOptions {
             variable("TERCET_SERVER").map(|it| it.split(',').map(str::to_owned).collect());
         let context = variable("TERCET_CONTEXT").map(Location::Context);
         let directory = variable("TERCET_DIR").map(|path| Location::Directory(path.into()));
-        let has_flag = !self.server.is_empty() || self.context.is_some() || self.dir.is_some();
-        if context.is_some() && (servers.is_some() || directory.is_some()) && !has_flag {
+        if context.is_some()
+            && (servers.is_some() || directory.is_some())
+            && !self.has_cluster_flag()
+        {
             let reason = "TERCET_CONTEXT names a cluster, and so does TERCET_SERVER or TERCET_DIR; unset one";
             return Err(Error::Other(reason.to_owned()));
         }
@@ -264,10 +267,45 @@ impl ClusterOptions {
 
     /// A client of the cluster's queues.
     pub(crate) async fn queue_client(&self) -> Result<Client, Error> {
-        let mut config = connection::client_config(self.nodes().await?.addresses(NodeKind::Queue));
-        config.call_timeout = CALL_TIMEOUT;
-        Client::new(config).map_err(Error::call("connect"))
+        let Location::Servers(servers) = self.select().await? else {
+            return client_of(self.nodes().await?.addresses(NodeKind::Queue));
+        };
+
+        connection::configure(&CredentialFiles::default())?;
+        match discover(&servers).await {
+            Ok(nodes) => client_of(nodes.addresses(NodeKind::Queue)),
+            Err(_) if is_public_address(&servers[0]).await => client_of(servers),
+            Err(error) => Err(error),
+        }
     }
+
+    /// Whether a flag or a variable names the cluster.
+    pub(crate) fn names_cluster(&self) -> bool {
+        let mut variables = ["TERCET_SERVER", "TERCET_CONTEXT", "TERCET_DIR"]
+            .into_iter()
+            .filter_map(std::env::var_os);
+        self.has_cluster_flag() || variables.any(|value| !value.is_empty())
+    }
+
+    const fn has_cluster_flag(&self) -> bool {
+        !self.server.is_empty() || self.context.is_some() || self.dir.is_some()
+    }
+}
+
+/// A client of these addresses, with the chosen credentials.
+pub(crate) fn client_of(
+    addresses: impl IntoIterator<Item = impl Into<String>>,
+) -> Result<Client, Error> {
+    let mut config = connection::client_config(addresses);
+    config.call_timeout = CALL_TIMEOUT;
+    Client::new(config).map_err(Error::call("connect"))
+}
+
+/// The address for applications serves the queues, and does not list the nodes.
+async fn is_public_address(address: &str) -> bool {
+    let Ok(channel) = connection::authorized(address) else { return false };
+    let reply = timeout(STATUS_TIMEOUT, AdminClient::new(channel).status(StatusRequest {})).await;
+    matches!(reply, Ok(Err(status)) if status.code() == tonic::Code::Unimplemented)
 }
 
 /// The error for a command that could mean the current `context`, or what `other_flag` selects.

@@ -12,8 +12,11 @@ use tercet_proto::queue::v1::{MessageAttribute, TopicName};
 use crate::definitions::{DELIVERY_POLICY_KEY, Format, Scope, Signature};
 use crate::error::Error;
 use crate::limits::LIST_PAGE_SIZE;
+use crate::losses;
 use crate::output::{Confirmation, Record, without_empty_columns};
-use crate::queue::{Bodies, TraceOption, parse_name_value, print_sent, resolve_flag_pair};
+use crate::queue::{
+    Bodies, TraceOption, parse_name_value, print_sent, resolve_flag_pair, with_books,
+};
 use crate::target::{CommonOptions, all_pages};
 use crate::units;
 
@@ -54,6 +57,8 @@ pub(crate) enum TopicCommand {
         topic: String,
         #[command(flatten)]
         attributes: TopicOptions,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// Delete a topic that has no subscriptions.
     #[command(after_help = "Example: tercet topic delete news")]
@@ -153,7 +158,13 @@ pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Resul
             output.list(&topics.into_iter().map(record).collect::<Vec<_>>());
         }
         TopicCommand::Describe { topic } => output.details(&describe(&client, &topic).await?),
-        TopicCommand::Update { topic, attributes } => {
+        TopicCommand::Update { topic, attributes, confirmation } => {
+            if let Some(retention_s) = attributes.retention {
+                losses::confirm(
+                    confirmation,
+                    &losses::of_topic_retention(&client, &topic, retention_s).await?,
+                )?;
+            }
             let updated = client.set_topic_attributes(&topic, attributes.into()).await;
             updated.map_err(Error::topic(&topic))?;
             output.details(&describe(&client, &topic).await?);
@@ -286,6 +297,8 @@ pub(crate) enum SubscriptionCommand {
         dead_letter_queue: Option<String>,
         #[command(flatten)]
         sns: SnsOptions,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// Delete a subscription. It still delivers its waiting messages, unless that fails for a minute. A
     /// suspended one drops them.
@@ -396,17 +409,34 @@ pub(crate) async fn run_subscription(
             output.result(&text, &record);
         }
         SubscriptionCommand::List { topic, search } => {
-            let records = subscription_records(&client, &topic, &search)
-                .await
-                .map_err(Error::topic(&topic))?;
+            let all =
+                all_subscriptions(&client, &topic, &search).await.map_err(Error::topic(&topic))?;
+            let records =
+                all.iter().map(|(name, reply)| subscription_record(name, reply)).collect();
             output.list(&without_empty_columns(records));
         }
         SubscriptionCommand::Describe { topic, name } => {
             let reply = client.get_subscription(&topic, &name).await;
             let reply = reply.map_err(Error::topic(&topic))?;
-            output.details(&subscription_record(&name, &reply));
+            output.details(&with_books(
+                subscription_record(&name, &reply),
+                &reply.counters.unwrap_or_default(),
+            ));
         }
-        SubscriptionCommand::Update { topic, name, filters, dead_letter_queue, sns } => {
+        SubscriptionCommand::Update {
+            topic,
+            name,
+            filters,
+            dead_letter_queue,
+            sns,
+            confirmation,
+        } => {
+            if dead_letter_queue.as_deref() == Some("") {
+                losses::confirm(
+                    confirmation,
+                    &losses::of_waiting_copies(&client, &topic, &name).await?,
+                )?;
+            }
             let change = SubscriptionChange {
                 subscription: sns.into(),
                 filters,
@@ -426,6 +456,11 @@ pub(crate) async fn run_subscription(
                     "\nIt is suspended, so its {} waiting messages are dropped.",
                     current.waiting
                 );
+            } else if current.waiting > 0 {
+                loss = format!(
+                    "\nThose of its {} waiting messages that it cannot deliver are dropped.",
+                    current.waiting
+                );
             }
             confirmation.confirm(&format!("Delete subscription {name} of topic {topic}?{loss}"))?;
             client.unsubscribe(&topic, &name).await.map_err(Error::topic(&topic))?;
@@ -439,25 +474,26 @@ pub(crate) async fn run_subscription(
     Ok(true)
 }
 
-async fn subscription_records(
+/// The subscriptions that have `search` in their names.
+pub(crate) async fn all_subscriptions(
     client: &Client,
     topic: &str,
     search: &str,
-) -> Result<Vec<Record>, tercet_client::Error> {
+) -> Result<Vec<(String, GetSubscriptionReply)>, tercet_client::Error> {
     let names = all_pages(|after| async move {
         let page = client.list_subscriptions(topic, search, (&after, LIST_PAGE_SIZE)).await?;
         Ok::<_, tercet_client::Error>((page.subscriptions, page.next))
     });
-    let mut records = Vec::new();
+    let mut found = Vec::new();
     for subscription in names.await? {
         match client.get_subscription(topic, &subscription.name).await {
-            Ok(reply) => records.push(subscription_record(&subscription.name, &reply)),
+            Ok(reply) => found.push((subscription.name, reply)),
             // It was deleted after it was listed.
             Err(tercet_client::Error::Refused { .. }) => {}
             Err(error) => return Err(error),
         }
     }
-    Ok(records)
+    Ok(found)
 }
 
 fn subscription_record(name: &str, reply: &GetSubscriptionReply) -> Record {

@@ -11,7 +11,7 @@
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,11 +56,18 @@ pub(crate) struct FileStamps([Option<(u64, u64, i64, i64)>; 3]);
 
 impl FileStamps {
     pub(crate) fn read(folder: &Path) -> Self {
-        Self([AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE].map(|name| {
-            let file = fs::metadata(folder.join(name)).ok()?;
-            Some((file.ino(), file.len(), file.mtime(), file.mtime_nsec()))
-        }))
+        Self([authority_file(folder), folder.join(CERTIFICATE_FILE), folder.join(KEY_FILE)].map(
+            |path| {
+                let file = fs::metadata(path).ok()?;
+                Some((file.ino(), file.len(), file.mtime(), file.mtime_nsec()))
+            },
+        ))
     }
+}
+
+/// A client without a certificate may name its file of authorities in place of a directory.
+fn authority_file(folder: &Path) -> PathBuf {
+    if folder.is_file() { folder.to_owned() } else { folder.join(AUTHORITY_FILE) }
 }
 
 impl CertFiles {
@@ -70,7 +77,7 @@ impl CertFiles {
     /// Errors, in this order: unreadable files, an invalid certificate, a certificate of another
     /// node.
     pub(crate) fn read(folder: &Path, owner: Option<&CertName>) -> Result<Self, TlsError> {
-        let authority = folder.join(AUTHORITY_FILE);
+        let authority = authority_file(folder);
         let authorities = read_certificates(&authority)?;
         let mut roots = RootCertStore::empty();
         for certificate in &authorities {

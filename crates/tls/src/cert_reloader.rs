@@ -81,7 +81,8 @@ pub struct CertStatus {
 }
 
 impl CertReloader {
-    /// Loads a directory. `expected_name` is the node for which the certificate must be issued.
+    /// Loads a directory, or only a file of authorities.
+    /// `expected_name` is the node for which the certificate must be issued.
     pub fn open(folder: &Path, expected_name: Option<CertName>) -> Result<Arc<Self>, TlsError> {
         let stamps = FileStamps::read(folder);
         let clock = Arc::default();

@@ -21,4 +21,4 @@ pub use handshake::{HANDSHAKE_TIMEOUT, describe};
 pub use limits::CERT_CHECK_INTERVAL;
 pub use protocol::Protocol;
 pub use tokio_rustls::TlsConnector;
-pub use web::web_connector;
+pub use web::{system_authorities, web_connector};

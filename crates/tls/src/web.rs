@@ -14,14 +14,19 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 const SYSTEM_ROOTS: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
+/// The file with the authorities that the system trusts, if it has one.
+#[must_use]
+pub fn system_authorities() -> Option<&'static Path> {
+    SYSTEM_ROOTS.iter().map(Path::new).find(|file| file.is_file())
+}
+
 /// A connector that trusts the system's authorities and those in `files` (PEM).
 ///
 /// Errors: a file is unreadable or has no certificate. The text begins with its path.
 pub fn web_connector(files: &[PathBuf]) -> Result<TlsConnector, String> {
     let mut roots = RootCertStore::empty();
     // Without a system file, public servers are not trusted.
-    let system_roots =
-        SYSTEM_ROOTS.iter().map(Path::new).find_map(|file| read_certificates(file).ok());
+    let system_roots = system_authorities().and_then(|file| read_certificates(file).ok());
     roots.add_parsable_certificates(system_roots.unwrap_or_default());
     for file in files {
         let failed = |reason: String| format!("{}: {reason}", file.display());

@@ -65,6 +65,7 @@ pub use model::attributes::{
 };
 pub use model::controls::{Backoff, Rate, TenantLimits};
 pub use model::delay::DelayKey;
+pub use model::departure::Departure;
 pub use model::event::{EventKind, QueueEvent};
 pub use model::filter::keys::FilterKind;
 pub use model::filter::policy::FilterScope;
@@ -96,6 +97,7 @@ pub use shard::read::{BlockedDeadLetters, MemoryUsage, MessageCounts, QueueStatu
 pub use shard::state::QueueMachine;
 pub use shard::usage::{MessageVolume, StoredMessages};
 pub use storage::keys::queue_of_key;
+pub use timers::expiry_preview::DroppedMessages;
 pub use timers::turns::TeamTurns;
 pub use topic::matcher::{TopicFilters, TopicMatcher};
 pub use topic::read::{EndpointQueue, PushBacklog, SubscriptionStatus, TopicStatus};

@@ -161,7 +161,9 @@ pub const MAX_OVERRIDES: usize = MAX_TENANT_OVERRIDES + 6;
 /// A subscription with a dead-letter queue gives its messages up when this many attempts in a row have
 /// not found its queue. The first ones make the directory say whether the queue is in another shard.
 pub const MAX_MISSING_ENDPOINT_ATTEMPTS: u32 = 3;
-/// How long a subscription keeps an expired message that its dead-letter queue does not
+/// The most rows that the dry run of a change reads of the messages in each state.
+pub(crate) const MAX_PREVIEWED_ROWS: usize = 5_000;
+/// How long a removed subscription keeps an expired message that its dead-letter queue does not
 /// accept. Units: seconds.
 pub const DEAD_LETTER_GRACE_S: u32 = MAX_RETENTION_S - MAX_TOPIC_RETENTION_S;
 /// How long a suspended subscription keeps a message. Its messages count against the quota of its topic, so

@@ -1,5 +1,5 @@
 //! OpenID Connect: a token of an issuer that the operator has named is exchanged for a session of a role.
-//! Programs do that through STS's `AssumeRoleWithWebIdentity`, and people through the console.
+//! Programs do that through STS's `AssumeRoleWithWebIdentity` or with each call of gRPC, and people through the console.
 //!
 //! ```text
 //!  token ─> its issuer's keys ─> Identity ─> the trust of a role ─> session; see `service/access/session.rs`
@@ -12,6 +12,7 @@ mod config;
 mod identity;
 mod issuer;
 mod signatures;
+mod token_sessions;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +24,7 @@ use tercet_telemetry::{AuditEvent, AuditKind};
 pub use self::config::IssuerConfig;
 pub(crate) use self::identity::Identity;
 pub(crate) use self::issuer::{Issuer, SignInCode};
+pub(crate) use self::token_sessions::TokenSessions;
 use crate::service::{KeyError, KeyRing, Origin, RateLimits, SessionCredentials};
 
 /// Exchanges of one address in a second, at one node.

@@ -200,6 +200,7 @@ async fn metadata_is_compared_before_a_change_and_earlier_redrives_are_listed() 
         attributes: Some(with_metadata("new")),
         remove_metadata: vec!["old".to_owned()],
         expected_metadata: [entry("old")].into(),
+        dry_run: false,
     };
     node.run(set.clone()).await;
     let repeat = node.service.call(&Caller::keyless("test", Origin::LOCAL), set).await;

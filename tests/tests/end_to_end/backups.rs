@@ -439,17 +439,17 @@ async fn a_purged_queue_is_restored_under_another_name() {
     let latest = format!("{target}@latest");
     let restore =
         |queue, name| cluster.run(&["backup", "restore-queue", &latest, queue, "--as", name]);
-    assert!(output_text(&restore("orders", "orders")).contains("exists"));
+    assert!(output_text(&restore("orders", "orders")).contains("--yes"));
     assert!(output_text(&restore("missing", "copy")).contains("has no queue"));
     assert!(output_text(&restore("orders", "copy")).contains("restored 301 messages"));
     assert!(output_text(&restore("orders", "copy")).contains("already restored"));
     let copy = client.get_queue("copy").await.expect("the queue exists");
-    let mut attributes = copy.attributes.expect("its attributes");
+    let attributes = copy.attributes.expect("its attributes");
     assert_eq!((attributes.lease_s, copy.counters.map(|it| it.delayed)), (Some(600), Some(1)));
     let expected = [0, 1].map(|group| (group..300).step_by(2).collect::<Vec<u32>>());
     assert_eq!(drain(&client, "copy").await, expected);
 
-    assert_eq!(attributes.max_messages.take(), Some(10));
+    assert_eq!(attributes.max_messages, Some(10));
 
     for queue in ["jobs", "dead"] {
         cluster.run_ok(&["queue", "delete", queue, "--yes"]);
@@ -462,29 +462,30 @@ async fn a_purged_queue_is_restored_under_another_name() {
     assert!(output_text(&restore("orders", "empty")).contains("try an earlier backup"));
     assert!(client.get_queue("empty").await.is_err(), "the name stays free");
 
-    // As if the command had been interrupted after two messages, when the first backup was the latest.
-    attributes.metadata.insert("tercet.restore-incomplete".to_owned(), "true".to_owned());
-    client.create_queue("resumed", attributes).await.expect("create the queue");
-    client.send("resumed", all[..2].to_vec()).await.expect("send");
-    assert!(restore("orders", "resumed").status.success());
-    assert_eq!(drain(&client, "resumed").await, expected);
-    check_that_a_second_sender_is_noticed(&cluster, &format!("{target}@1")).await;
+    check_restore_into_the_purged_queue(&cluster, target, &expected).await;
 }
 
-/// The count of sent messages tells where to continue, so nobody else may send meanwhile.
-async fn check_that_a_second_sender_is_noticed(cluster: &LocalCluster, backup: &str) {
+async fn check_restore_into_the_purged_queue(
+    cluster: &LocalCluster,
+    target: &str,
+    expected: &[Vec<u32>; 2],
+) {
     let client = cluster.client().await;
-    let mut restore = Command::new(binary("tercet"));
-    restore.args(["backup", "restore-queue", backup, "orders", "--as", "shared", "--dir"]);
-    restore.arg(cluster.path());
-    let restore = tokio::task::spawn_blocking(move || restore.output());
-    while !restore.is_finished() {
-        // It fails until the queue exists.
-        let _ = client.send("shared", vec![message("other", "")]).await;
-    }
-    let output = restore.await.expect("no panic").expect("run tercet");
-    let sent = client.get_queue("shared").await.expect("it exists").counters.map(|it| it.sent);
-    // On a busy machine, the restore may have ended before the first other message.
-    let is_noticed = output_text(&output).contains("or another client, sends to");
-    assert!(is_noticed || sent == Some(301), "{sent:?}: {output:?}");
+    let first = format!("{target}@1");
+    cluster.run_ok(&["queue", "update", "orders", "--max-messages", "200"]);
+    let interrupted = cluster.run(&["backup", "restore-queue", &first, "orders", "--yes"]);
+    assert!(output_text(&interrupted).contains("run this command again"), "{interrupted:?}");
+
+    // The queue is in use meanwhile, and there is a later backup.
+    let other = NewMessage { delay_ms: Some(3_600_000), ..message("other", "") };
+    client.send("orders", vec![other]).await.expect("send");
+    cluster.run_ok(&["queue", "update", "orders", "--max-messages", "1000"]);
+    cluster.run_ok(&["backup", "restore-queue", &format!("{target}@latest"), "orders"]);
+    assert_eq!(drain(&client, "orders").await, *expected);
+    assert_eq!(client.purge_queue("orders").await.expect("purge"), 2, "the delayed ones");
+
+    let again = cluster.run_ok(&["backup", "restore-queue", &first, "orders", "--yes"]);
+    assert!(again.contains("restored 301 messages"), "{again}");
+    cluster.run_ok(&["backup", "restore-queue", &first, "orders", "--yes", "--again"]);
+    assert_eq!(client.purge_queue("orders").await.expect("purge"), 602);
 }

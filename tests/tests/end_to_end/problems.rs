@@ -245,7 +245,7 @@ fn the_messages_of_a_paused_tenant_do_not_expire_in_silence() {
     assert!(page.starts_with("critical: queue lost: messages will expire soon\n"), "{page}");
     assert!(
         page.contains(&format!(
-            "\n  tercet {} queue update saved --retention 1d\n",
+            "\n  tercet {} queue override saved --retention 1d\n",
             observer.target
         )),
         "{page}"
@@ -262,6 +262,54 @@ fn the_messages_of_a_paused_tenant_do_not_expire_in_silence() {
     assert_eq!(observer.run_ok(&["queue receive saved -n 9 --ack --raw"]), "b\nc\n");
     observer.advance("15m");
     observer.expect(&[]);
+}
+
+#[test]
+fn no_change_of_settings_deletes_a_rescued_backlog_without_asking() {
+    let server = DevServer::start(&[]);
+    let observer = Observer::of_test_server(&server);
+    let folder = temp_dir();
+    let file = folder.path().join("queues.toml");
+    std::fs::write(&file, "[queues.orders]\n").expect("write");
+    let apply = format!("apply -f {}", file.display());
+    observer.run_ok(&[&apply, "queue send orders a b c", "queue override orders --retention 8d"]);
+    observer.advance("5d");
+    observer.run_ok(&[&apply, "queue send orders young"]);
+
+    let assert_asks = |command: &str| {
+        let output = observer.run(command);
+        let text = output_text(&output);
+        assert!(
+            !output.status.success() && text.contains("deletes 3 of its messages"),
+            "{command}: {text}"
+        );
+    };
+    assert_asks("queue override orders --clear");
+    observer.run_ok(&["queue update orders --retention 8d", "queue override orders --clear"]);
+    assert_asks("queue update orders --retention 1d");
+    assert_asks(&format!("{apply} --dry-run"));
+    assert_asks(&apply);
+
+    observer.run_ok(&[&format!("{apply} --yes")]);
+    observer.advance("1s");
+    let books = observer.run_ok(&["queue inspect orders"]);
+    assert!(books.contains("4 entered = 1 stored + 3 expired"), "{books}");
+}
+
+#[test]
+fn attempts_that_outlast_the_retention_are_warned_of_and_end_as_dead_letters() {
+    let server = DevServer::start(&[]);
+    let observer = Observer::of_test_server(&server);
+    observer.run_ok(&["queue create dead"]);
+    let created =
+        observer.run("queue create jobs --backoff 1h..1d --dlq dead --dead-letter-after 10");
+    assert!(output_text(&created).contains("8 of 10 attempts"), "{created:?}");
+
+    observer.run_ok(&["queue send jobs a"]);
+    observer.advance("97h");
+    observer.expect(&[("dead_letters", "dead")]);
+    let shown = observer.run_ok(&["queue peek dead -o wide"]);
+    assert!(shown.contains("dead letter of jobs: expired"), "{shown}");
 }
 
 #[cfg(feature = "slow")]

@@ -18,6 +18,7 @@ use tercet_backup::{
 };
 
 use self::cluster_key::ClusterKeyOption;
+pub(crate) use self::restore_queue::CHECKPOINT_KEY;
 use self::restore_queue::RestoreQueue;
 use crate::connection;
 use crate::error::Error;
@@ -86,10 +87,8 @@ enum BackupCommand {
         /// TARGET@NUMBER, or TARGET@latest.
         backup: BackupName,
     },
-    /// Copy one queue from a backup into a new queue of a running cluster.
-    #[command(
-        after_help = "Example: tercet backup restore-queue s3://backups/tercet@42 orders --as orders-restored"
-    )]
+    /// Send the messages that a queue had in a backup to that queue again, or to another one.
+    #[command(after_help = "Example: tercet backup restore-queue s3://backups/tercet@42 orders")]
     RestoreQueue(RestoreQueue),
 }
 

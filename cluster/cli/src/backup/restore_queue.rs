@@ -1,12 +1,15 @@
-//! `tercet backup restore-queue`: sends the messages that a queue had in a backup to a new queue.
+//! `tercet backup restore-queue`: sends the messages that a queue had in a backup to a queue that may be in use.
 //!
-//! The command can be repeated. The new queue's metadata name the backup, and its count of sent messages
-//! tells where to continue, because a backup always lists its messages in the same order.
+//! The command can be repeated. A backup always lists its messages in the same order, and after each batch the
+//! position in that list is stored in the queue's metadata. An idempotency key covers the batch in between.
 
 use std::path::PathBuf;
 
+use md5::{Digest as _, Md5};
+use serde::{Deserialize, Serialize};
+use tercet_admin::hex::to_hex;
 use tercet_backup::{Backup, BackupKeys, BackupName, ShardReader, StoredMessage};
-use tercet_client::{Client, NewMessage, QueueAttributes};
+use tercet_client::{Client, GetQueueReply, NewMessage, QueueAttributes};
 use tercet_proto::Message as _;
 use tercet_proto::controls::{DELIVER_AT, UNIQUE_KEY, UNIQUE_MODE};
 use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
@@ -14,15 +17,13 @@ use tercet_proto::outcome::{DEAD_LETTER_QUEUE_MISSING, NAME_UNKNOWN};
 
 use super::cluster_key::ClusterKeyOption;
 use crate::error::Error;
-use crate::output::{Progress, Record, note};
+use crate::output::{Confirmation, Progress, Record, note};
 use crate::target::CommonOptions;
 use crate::time::own_time_ms;
 use crate::units::format_time_ms;
 
-/// The key in the new queue's metadata whose value names the backup and the queue.
-const SOURCE_KEY: &str = "tercet.restored-from";
-/// The key that the metadata have until all messages are sent.
-const INCOMPLETE_KEY: &str = "tercet.restore-incomplete";
+/// The key of the [`Checkpoint`] in the metadata of the target.
+pub(crate) const CHECKPOINT_KEY: &str = "tercet.restore";
 /// A batch ends before it would exceed this size.
 const MAX_BATCH_BYTES: usize = 1024 * 1024;
 
@@ -33,11 +34,48 @@ pub(super) struct RestoreQueue {
     backup: BackupName,
     /// Name of the queue in the backup.
     queue: String,
-    /// Name of the new queue. Send nothing to it until the command has ended.
+    /// Send the messages to this queue instead. A queue that does not exist gets the settings in the backup.
     #[arg(long = "as", value_name = "NAME")]
-    new_name: String,
+    target: Option<String>,
+    /// Send the messages although this backup was restored into the queue before.
+    #[arg(long)]
+    again: bool,
     #[command(flatten)]
     cluster_key: ClusterKeyOption,
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
+
+/// How far the last restore into a queue has come.
+#[derive(Debug, Default, Deserialize, Serialize)]
+struct Checkpoint {
+    /// The id of the backup, and the name of the queue in it.
+    source: String,
+    /// The target's count of purged messages. After another purge, a restore begins anew.
+    purged: u64,
+    /// The target's count of sent messages at the beginning. It tells two restores of one backup apart.
+    sent_before: u64,
+    has_created_queue: bool,
+    sent: usize,
+    is_complete: bool,
+}
+
+impl Checkpoint {
+    fn of(queue: &GetQueueReply) -> Option<Self> {
+        let text = queue.attributes.as_ref()?.metadata.get(CHECKPOINT_KEY)?;
+        let checkpoint: Self = serde_json::from_str(text).ok()?;
+        (checkpoint.purged == queue.counters?.purged).then_some(checkpoint)
+    }
+
+    fn added_to(&self, mut attributes: QueueAttributes) -> QueueAttributes {
+        attributes.metadata.insert(CHECKPOINT_KEY.to_owned(), serde_json::json!(self).to_string());
+        attributes
+    }
+
+    /// The idempotency key of the next batch.
+    fn next_key(&self) -> String {
+        format!("restore-{}-{}-{}", to_hex(&Md5::digest(&self.source)), self.sent_before, self.sent)
+    }
 }
 
 impl RestoreQueue {
@@ -49,23 +87,29 @@ impl RestoreQueue {
         default_cluster_key: Option<PathBuf>,
         shard_reader: &dyn ShardReader,
     ) -> Result<(), Error> {
-        let name = self.new_name.as_str();
+        let name = self.target.as_ref().unwrap_or(&self.queue).as_str();
         if is_fifo(name) != is_fifo(&self.queue) {
             return Err(Error::InvalidArgument(
                 "either both names end in .fifo, or none".to_owned(),
             ));
         }
+
         let client = options.cluster.queue_client().await?;
-        let existing = Existing::find(&client, name).await?;
-        // There may be a later backup by now than that of the interrupted run.
-        let interrupted =
-            existing.as_ref().filter(|it| it.is_incomplete).map_or("", |it| it.source.as_str());
-        let backup = Backup::open(&self.backup.or_number_of(interrupted), keys).await?;
-        for shard in &backup.header.lacks {
-            note(&format!(
-                "warning: the backup lacks {shard}; a queue there is from an earlier backup"
-            ));
+        let existing = find_queue(&client, name).await?;
+        let earlier = existing.as_ref().and_then(Checkpoint::of);
+        let backup = open_backup(self.backup, earlier.as_ref(), keys).await?;
+        let source = format!("{} {}", backup.id(), self.queue);
+        let earlier = earlier
+            .filter(|earlier| earlier.source == source && !(self.again && earlier.is_complete));
+        let record = Record::default().with("queue", name);
+        if earlier.as_ref().is_some_and(|earlier| earlier.is_complete) {
+            options.output.result(
+                &format!("{name} is already restored from {backup}, so nothing was sent; to repeat that, add --again"),
+                &record.with("messages", 0),
+            );
+            return Ok(());
         }
+
         let cluster_keys = self.cluster_key.read(default_cluster_key)?;
         let scratch = tempfile::tempdir().map_err(Error::on(&std::env::temp_dir()))?;
         let contents = shard_reader.read_queue(
@@ -75,53 +119,36 @@ impl RestoreQueue {
             scratch.path().to_owned(),
         );
         let contents = contents.await.map_err(Error::Other)?;
-        let source = format!("{} {}", backup.id(), self.queue);
         let mut messages = contents.messages.peekable();
-        let mut attributes = contents.attributes;
-        // They may have been lowered below what the queue had, so they are set after the copy.
-        let limits = QueueAttributes {
-            max_messages: attributes.max_messages.take(),
-            max_message_bytes: attributes.max_message_bytes.take(),
-            ..QueueAttributes::default()
-        };
-        let earlier = match existing {
-            Some(existing) if existing.source != source => {
-                return Err(Error::Other(format!(
-                    "queue {name:?} exists; choose a new name with --as"
-                )));
+        if messages.peek().is_none() {
+            return Err(Error::Other(format!(
+                "queue {:?} was empty at {}, the time of {backup}; try an earlier backup",
+                self.queue,
+                format_time_ms(backup.header.time_ms)
+            )));
+        }
+
+        let checkpoint = match (earlier, existing) {
+            (Some(earlier), _) => {
+                note(&format!(
+                    "continuing after {} messages; if the interruption was over five minutes ago, up to \
+                     {MAX_MESSAGES_PER_CALL} are sent twice",
+                    earlier.sent
+                ));
+                earlier
             }
-            Some(existing) if existing.is_incomplete => existing.sent,
-            Some(_) => {
-                let record = Record::default().with("queue", name).with("messages", 0);
-                options
-                    .output
-                    .result(&format!("{name} is already restored from {backup}"), &record);
-                return Ok(());
-            }
-            None if messages.peek().is_none() => {
-                return Err(Error::Other(format!(
-                    "queue {:?} was empty at {}, the time of {backup}; try an earlier backup",
-                    self.queue,
-                    format_time_ms(backup.header.time_ms)
-                )));
-            }
-            None => {
-                create_queue(&client, name, source, attributes).await?;
-                0
+            (None, Some(existing)) => confirm_existing(self.confirmation, &existing, source)?,
+            (None, None) => {
+                create_queue(&client, name, source, contents.attributes.clone()).await?
             }
         };
-        let mut sender = Sender { client: &client, queue: name, earlier, sent: 0 };
-        sender.send_all(messages.skip(earlier)).await?;
-        client
-            .update_queue(name, limits, vec![INCOMPLETE_KEY.to_owned()])
-            .await
-            .map_err(Error::queue(name))?;
-        let count = earlier + sender.sent;
+        let mut sender = Sender { client: &client, queue: name, checkpoint };
+        sender.send_all(messages).await?;
+        let count = sender.finish(&contents.attributes).await?;
+
         let noun = if count == 1 { "message" } else { "messages" };
         let text = format!("restored {count} {noun} of {} from {backup} into {name}", self.queue);
-        options
-            .output
-            .result(&text, &Record::default().with("queue", name).with("messages", sender.sent));
+        options.output.result(&text, &record.with("messages", count));
         if contents.half_messages > 0 {
             note(&format!(
                 "{} messages of undecided transactions were left out",
@@ -136,117 +163,144 @@ fn is_fifo(name: &str) -> bool {
     name.rsplit_once('.').is_some_and(|(_, suffix)| suffix == "fifo")
 }
 
-/// The queue that has the new name, perhaps from an earlier run.
-struct Existing {
-    /// The backup and the queue from which it is restored. Empty for any other queue.
-    source: String,
-    is_incomplete: bool,
-    sent: usize,
+async fn find_queue(client: &Client, name: &str) -> Result<Option<GetQueueReply>, Error> {
+    match client.get_queue(name).await {
+        Err(tercet_client::Error::Refused { number: NAME_UNKNOWN, .. }) => Ok(None),
+        queue => queue.map(Some).map_err(Error::queue(name)),
+    }
 }
 
-impl Existing {
-    async fn find(client: &Client, name: &str) -> Result<Option<Self>, Error> {
-        let queue = match client.get_queue(name).await {
-            Err(tercet_client::Error::Refused { number: NAME_UNKNOWN, .. }) => return Ok(None),
-            queue => queue.map_err(Error::queue(name))?,
-        };
-        let mut metadata = queue.attributes.unwrap_or_default().metadata;
-        Ok(Some(Self {
-            source: metadata.remove(SOURCE_KEY).unwrap_or_default(),
-            is_incomplete: metadata.contains_key(INCOMPLETE_KEY),
-            sent: usize::try_from(queue.counters.unwrap_or_default().sent).unwrap_or(usize::MAX),
-        }))
+async fn open_backup(
+    name: BackupName,
+    earlier: Option<&Checkpoint>,
+    keys: &BackupKeys,
+) -> Result<Backup, Error> {
+    // There may be a later backup by now than that of an interrupted run.
+    let interrupted = earlier.filter(|it| !it.is_complete).map_or("", |it| it.source.as_str());
+    let backup = Backup::open(&name.or_number_of(interrupted), keys).await?;
+
+    for shard in &backup.header.lacks {
+        note(&format!(
+            "warning: the backup lacks {shard}; a queue there is from an earlier backup"
+        ));
     }
+    Ok(backup)
+}
+
+fn confirm_existing(
+    confirmation: Confirmation,
+    queue: &GetQueueReply,
+    source: String,
+) -> Result<Checkpoint, Error> {
+    let counters = queue.counters.unwrap_or_default();
+    confirmation.confirm(&format!(
+        "Add the messages of the backup to queue {}, behind the {} that it has? Those that it still has, or has \
+         delivered since the backup, are delivered again.",
+        queue.queue,
+        counters.stored()
+    ))?;
+    Ok(Checkpoint {
+        source,
+        purged: counters.purged,
+        sent_before: counters.sent,
+        ..Checkpoint::default()
+    })
 }
 
 async fn create_queue(
     client: &Client,
     name: &str,
     source: String,
-    mut attributes: QueueAttributes,
-) -> Result<(), Error> {
-    attributes.metadata.insert(SOURCE_KEY.to_owned(), source);
-    attributes.metadata.insert(INCOMPLETE_KEY.to_owned(), "true".to_owned());
+    attributes: QueueAttributes,
+) -> Result<Checkpoint, Error> {
+    let checkpoint = Checkpoint { source, has_created_queue: true, ..Checkpoint::default() };
     let dead_letters = attributes.dead_letter.clone().unwrap_or_default().queue;
-    match client.create_queue(name, attributes).await {
+    // The limits may have been lowered below what the queue had, so they are set after the copy.
+    let attributes = QueueAttributes { max_messages: None, max_message_bytes: None, ..attributes };
+
+    match client.create_queue(name, checkpoint.added_to(attributes)).await {
+        Ok(_) => Ok(checkpoint),
         Err(tercet_client::Error::Refused { number: DEAD_LETTER_QUEUE_MISSING, .. }) => {
             Err(Error::Other(format!(
                 "its dead-letter queue {dead_letters:?} does not exist; restore that first under the \
                  same name, or create it with: tercet queue create {dead_letters}"
             )))
         }
-        created => created.map(drop).map_err(Error::queue(name)),
+        Err(error) => Err(Error::queue(name)(error)),
     }
 }
 
-/// Fills the new queue.
+/// Fills the target.
 struct Sender<'a> {
     client: &'a Client,
     queue: &'a str,
-    /// The messages that earlier runs have sent.
-    earlier: usize,
-    /// Those of this run.
-    sent: usize,
+    checkpoint: Checkpoint,
 }
 
 impl Sender<'_> {
-    /// Sends one batch after another, which keeps the order.
+    /// Sends one batch after another, which keeps the order. Each run cuts the same batches.
     async fn send_all(
         &mut self,
         messages: impl Iterator<Item = Result<StoredMessage, String>>,
     ) -> Result<(), Error> {
+        self.save(QueueAttributes::default()).await?;
+
         let mut progress = Progress::default();
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
-        for stored in messages {
-            let message = new_message(stored.map_err(Error::Other)?, own_time_ms());
-            let bytes = message.encoded_len();
+        for stored in messages.skip(self.checkpoint.sent) {
+            let stored = stored.map_err(Error::Other)?;
+            let bytes = stored.message.encoded_len();
             if !batch.is_empty()
                 && (batch.len() == MAX_MESSAGES_PER_CALL || batch_bytes + bytes > MAX_BATCH_BYTES)
             {
                 self.send(std::mem::take(&mut batch)).await?;
                 batch_bytes = 0;
-                progress.show(&format!("{} messages", self.earlier + self.sent));
+                progress.show(&format!("{} messages", self.checkpoint.sent));
             }
-            batch.push(message);
+            batch.push(new_message(stored, own_time_ms()));
             batch_bytes += bytes;
         }
+
         if !batch.is_empty() {
             self.send(batch).await?;
         }
-        self.check_count().await
-    }
-
-    async fn send(&mut self, batch: Vec<NewMessage>) -> Result<(), Error> {
-        self.check_count().await?;
-        let count = batch.len();
-        let sent = self.client.send(self.queue, batch).await.map_err(Error::queue(self.queue));
-        sent.map_err(|error| {
-            Error::Other(format!("{error}; to continue, run this command again"))
-        })?;
-        self.sent += count;
         Ok(())
     }
 
-    /// Fails if somebody else sends to the queue too, such as a second run of this command.
-    async fn check_count(&self) -> Result<(), Error> {
-        let name = self.queue;
-        let found = Existing::find(self.client, name).await?;
-        if found.is_some_and(|found| found.sent == self.earlier + self.sent) {
-            return Ok(());
+    async fn send(&mut self, batch: Vec<NewMessage>) -> Result<(), Error> {
+        let count = batch.len();
+        let sent = self.client.send_with_key(self.queue, self.checkpoint.next_key(), batch).await;
+        sent.map_err(|error| self.interrupted_by(error))?;
+
+        self.checkpoint.sent += count;
+        self.save(QueueAttributes::default()).await
+    }
+
+    /// Gives a new queue the limits of the `original`. Returns how many messages all runs have sent.
+    async fn finish(mut self, original: &QueueAttributes) -> Result<usize, Error> {
+        let mut limits = QueueAttributes::default();
+        if self.checkpoint.has_created_queue {
+            limits.max_messages = original.max_messages;
+            limits.max_message_bytes = original.max_message_bytes;
         }
-        let problem =
-            format!("another run of this command, or another client, sends to queue {name:?}");
-        if self.sent == 0 {
-            return Err(Error::Other(format!("{problem}; this run has sent nothing")));
-        }
-        // The count no longer tells where to continue, so no later run may do that.
-        let unchanged = QueueAttributes::default();
-        let disowned = self.client.update_queue(name, unchanged, vec![SOURCE_KEY.to_owned()]).await;
-        disowned.map_err(Error::queue(name))?;
-        Err(Error::Other(format!(
-            "{problem}, so it may have messages twice; delete it, and run this command again"
-        )))
+
+        self.checkpoint.is_complete = true;
+        self.save(limits).await?;
+        Ok(self.checkpoint.sent)
+    }
+
+    /// Stores the checkpoint together with a change of attributes.
+    async fn save(&self, change: QueueAttributes) -> Result<(), Error> {
+        let saved = self.client.set_queue_attributes(self.queue, self.checkpoint.added_to(change));
+        saved.await.map(drop).map_err(|error| self.interrupted_by(error))
+    }
+
+    fn interrupted_by(&self, error: tercet_client::Error) -> Error {
+        Error::Other(format!(
+            "{}; when that is cured, run this command again",
+            Error::queue(self.queue)(error)
+        ))
     }
 }
 

@@ -28,6 +28,8 @@ const HAPROXY_GRPC_TEMPLATE: &str = include_str!("haproxy-grpc.cfg");
 const HAPROXY_PHONE_AFFINITY: &str = "  balance hdr(authorization)\n  hash-type consistent\n";
 /// That of a queue node. The load balancer has another, because it may run on the same host.
 const PUBLIC_GRPC_PORT: u16 = 7001;
+/// As in [`HAPROXY_GRPC_TEMPLATE`].
+const LOAD_BALANCER_GRPC_PORT: i64 = 7443;
 /// No node sees the certificate of a load balancer, so none can warn of its end. It outlives those of the
 /// nodes, also if an operator skips the load balancer once. Apple's systems accept at most 825 days.
 const LOAD_BALANCER_DAYS: u32 = 820;
@@ -137,6 +139,9 @@ impl Renderer<'_> {
             ("tls-open", vec!["http"].into()),
             ("public-url", public_url(&QUEUE, tier).into()),
         ]);
+        if has_load_balancer(tier) {
+            settings.insert("advertised-grpc-port".to_owned(), LOAD_BALANCER_GRPC_PORT.into());
+        }
         if let Some(app) = self.hosts.app.as_ref().filter(|_| given.contains_key("backup-target")) {
             settings.insert("backup-with".to_owned(), app.grpc_addresses(&APP).into());
         }
@@ -241,13 +246,17 @@ impl Renderer<'_> {
     }
 }
 
+/// Whether clients come through a load balancer, which may be the operator's own.
+fn has_load_balancer(tier: &Tier) -> bool {
+    !tier.load_balancers.is_empty() || tier.nodes.iter().all(|node| node.host != tier.endpoint)
+}
+
 /// The address at which clients reach a server.
 pub(super) fn public_url(server: &Server, tier: &Tier) -> String {
-    let is_node = tier.nodes.iter().any(|node| node.host == tier.endpoint);
-    if tier.load_balancers.is_empty() && is_node {
-        format!("https://{}:{}", tier.endpoint, server.http_port)
-    } else {
+    if has_load_balancer(tier) {
         format!("https://{}", tier.endpoint)
+    } else {
+        format!("https://{}:{}", tier.endpoint, server.http_port)
     }
 }
 

@@ -18,6 +18,7 @@ use tercet_client::{
 use tercet_proto::attributes::{self, ATTRIBUTES, Attribute, Field, Value, tag_attributes};
 use tercet_proto::controls::{SPELLING_PREFIX, setting_of_tag};
 
+use crate::backup::CHECKPOINT_KEY;
 use crate::queue::{DEFAULT_ATTRIBUTE_TYPE, attribute};
 use crate::units;
 
@@ -382,7 +383,7 @@ impl QueueDefinition {
     pub(super) fn of(reply: GetQueueReply) -> Self {
         let mut queue = reply.attributes.unwrap_or_default();
         let policy = queue.dead_letter.take().filter(|policy| !policy.queue.is_empty());
-        queue.metadata.retain(|key, _| !key.starts_with(SPELLING_PREFIX));
+        queue.metadata.retain(|key, _| !key.starts_with(SPELLING_PREFIX) && key != CHECKPOINT_KEY);
         Self {
             single_values: Box::new(attributes::single_values(&queue)),
             dead_letter_after: policy.as_ref().map(|policy| policy.max_times),

@@ -32,6 +32,7 @@ use crate::cluster_dir::NodeKind;
 use crate::connection;
 use crate::error::Error;
 use crate::limits::{CONCURRENT_READS, LIST_PAGE_SIZE};
+use crate::losses;
 use crate::output::{Confirmation, Output, Record, note, out, printable};
 use crate::queue::all_queues;
 use crate::schedule::readable_schedules;
@@ -68,24 +69,87 @@ pub(crate) async fn apply(options: &CommonOptions, apply: ApplyOptions) -> Resul
     } else {
         changes.iter().flat_map(diff).for_each(|line| out(&printable(&line)));
     }
+    for change in &changes {
+        if let Change::Queue(name, Transition { after: Some(after), .. }) = change {
+            losses::warn_of_short_retention(name, &after.attributes());
+        }
+    }
+
     let deletions = changes.iter().filter(|change| change.verb() == "delete").count();
     let count = match changes.len() {
         0 => "no changes".to_owned(),
         1 => "1 change".to_owned(),
         count => format!("{count} changes"),
     };
+
+    let losses = find_losses(&client, &changes).await;
     if apply.dry_run {
+        match losses {
+            Ok(losses) => losses::warn(&losses),
+            // A plan is often made with a key pair that may only read.
+            Err(error) => note(&format!(
+                "warning: it is not known whether messages would be deleted: {error}"
+            )),
+        }
         note(&format!("{count} to make"));
         return Ok(changes.is_empty());
     }
     if deletions > 0 {
+        losses::warn(&losses?);
         apply.confirmation.confirm(&format!(
             "Delete {deletions} of them? The messages of a queue are deleted with it."
         ))?;
+    } else {
+        losses::confirm(apply.confirmation, &losses?)?;
     }
+
     make_changes(&client, &changes).await?;
     note(&format!("{count} made"));
     Ok(true)
+}
+
+/// The messages that the changes would delete.
+async fn find_losses(client: &Client, changes: &[Change]) -> Result<Vec<String>, Error> {
+    let mut created = BTreeSet::new();
+    let mut all = Vec::new();
+    for change in changes {
+        match change {
+            Change::Queue(name, Transition { before: None, .. }) => {
+                created.insert(name);
+            }
+            // A second change closes a cycle of dead-letter queues.
+            Change::Queue(name, _) if created.contains(name) => {}
+            Change::Queue(name, Transition { after: None, .. }) => {
+                all.extend(losses::of_queue_deletion(client, name).await?);
+            }
+            Change::Queue(name, Transition { before: Some(before), after: Some(after) }) => {
+                all.extend(
+                    losses::of_queue_change(client, name, after.update_of(before), Vec::new())
+                        .await?,
+                );
+            }
+            Change::Topic(name, Transition { before: Some(_), after: Some(after) }) => {
+                all.extend(
+                    losses::of_topic_retention(client, name, after.attributes().retention_s())
+                        .await?,
+                );
+            }
+            Change::Subscription {
+                topic,
+                name,
+                transition: Transition { before: Some(before), after },
+            } => {
+                let may_drop = after.as_ref().is_none_or(|after| {
+                    before.dead_letter_queue.is_some() && after.dead_letter_queue.is_none()
+                });
+                if may_drop {
+                    all.extend(losses::of_waiting_copies(client, topic, name).await?);
+                }
+            }
+            Change::Schedule { .. } | Change::Topic(..) | Change::Subscription { .. } => {}
+        }
+    }
+    Ok(all)
 }
 
 /// Applies a file to the test server with this gRPC address, for `tercet dev --init`.

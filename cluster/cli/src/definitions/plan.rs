@@ -439,7 +439,7 @@ mod tests {
             ("", "queues.a.tags.'tercet:max-rate' = '1/s'", "use the setting max-rate"),
             ("", "queues.a.tags.'Tercet:tenant:t' = 'paused'", r#"use the setting tenants."t""#),
             ("", "queues.a.tags.'tercet.paused' = 'true'", "use the setting paused"),
-            ("", "queues.a.tags.'tercet:rate' = '1/s'", "use one of max-in-flight, "),
+            ("", "queues.a.tags.'tercet:rate' = '1/s'", "use one of drop-expired, max-in-flight, "),
             ("", "queues.a.metadata.'spelling:x' = '1'", "the server's own"),
             ("", "queues.a.schedules.s.cron = '@daily'", "needs a cron and a body"),
             ("queues.b = {}", "topics.t.subscriptions.s.queue = 'b'", "needs the queue b"),

@@ -184,6 +184,9 @@ fn arguments(
             let tcp = cluster.queue.iter().filter_map(|node| node.tcp.as_deref());
             tcp.for_each(|tcp| add("--tcp-route", tcp));
             add("--push-allow", "loopback");
+            if let Some(port) = cluster.grpc_port {
+                add("--advertised-grpc-port", &port.to_string());
+            }
             if let Some(key) = &security.cluster_key {
                 add("--cluster-key", &key.display().to_string());
             }

@@ -72,6 +72,7 @@ fn describe_origin(origin: &Origin) -> (Value, String) {
         DeadLetterCount::Received => ("receives", "received too often"),
         DeadLetterCount::Failed => ("failures", "failed too often"),
         DeadLetterCount::Age => ("age", "too old"),
+        DeadLetterCount::Expired => ("expired", "expired"),
         DeadLetterCount::Unspecified => ("moved", "moved by an operator"),
     };
     let text = match (origin.redriven, origin.reason()) {

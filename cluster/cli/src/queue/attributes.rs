@@ -61,24 +61,24 @@ pub(crate) struct AttributeOptions {
     metadata: Vec<(String, String)>,
 }
 
-/// One option for each of [`ATTRIBUTES`], or only for those that control delivery, and the attributes
+/// One option for each of [`ATTRIBUTES`], or only for those that can be overridden, and the attributes
 /// that they have set.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SingleValueOptions<const ONLY_CONTROLS: bool> {
+pub(super) struct SingleValueOptions<const ONLY_OVERRIDES: bool> {
     given: Box<QueueAttributes>,
 }
 
-impl<const ONLY_CONTROLS: bool> SingleValueOptions<ONLY_CONTROLS> {
+impl<const ONLY_OVERRIDES: bool> SingleValueOptions<ONLY_OVERRIDES> {
     pub(super) const fn given(&self) -> &QueueAttributes {
         &self.given
     }
 
     fn attributes() -> impl Iterator<Item = &'static Attribute> {
-        ATTRIBUTES.iter().filter(|attribute| attribute.is_tag || !ONLY_CONTROLS)
+        ATTRIBUTES.iter().filter(|attribute| attribute.can_be_overridden() || !ONLY_OVERRIDES)
     }
 }
 
-impl<const ONLY_CONTROLS: bool> clap::Args for SingleValueOptions<ONLY_CONTROLS> {
+impl<const ONLY_OVERRIDES: bool> clap::Args for SingleValueOptions<ONLY_OVERRIDES> {
     fn augment_args(command: Command) -> Command {
         command.args(Self::attributes().flat_map(options_for))
     }
@@ -88,7 +88,7 @@ impl<const ONLY_CONTROLS: bool> clap::Args for SingleValueOptions<ONLY_CONTROLS>
     }
 }
 
-impl<const ONLY_CONTROLS: bool> clap::FromArgMatches for SingleValueOptions<ONLY_CONTROLS> {
+impl<const ONLY_OVERRIDES: bool> clap::FromArgMatches for SingleValueOptions<ONLY_OVERRIDES> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut options = Self::default();
         options.update_from_arg_matches(matches)?;

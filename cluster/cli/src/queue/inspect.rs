@@ -1,10 +1,12 @@
 //! `tercet queue inspect`: why the messages of a queue wait, and who consumes them.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tercet_client::{Client, GetQueueReply, InspectQueueReply};
+use tercet_proto::queue::v1::QueueCounters;
 
 use super::overrides::with_overrides;
 use crate::error::Error;
+use crate::losses::warn_of_short_retention;
 use crate::message::{wait_json, with_wait};
 use crate::output::{Output, Record, out, printable, without_empty_columns};
 use crate::units::format_duration_ms;
@@ -23,10 +25,26 @@ pub(super) fn with_counts(record: Record, queue: Option<&GetQueueReply>) -> Reco
         .with_text("oldest_ms", oldest_ms, oldest_ms.map_or("-".to_owned(), format_duration_ms))
 }
 
+/// Adds the books of a queue or a subscription: what came in = what is stored + what left, by reason.
+pub(crate) fn with_books(record: Record, counters: &QueueCounters) -> Record {
+    let mut terms = vec![format!("{} stored", counters.stored())];
+    for (reason, count) in counters.left() {
+        if count > 0 {
+            terms.push(format!("{count} {reason}"));
+        }
+    }
+
+    let text = format!("{} entered = {}", counters.entered(), terms.join(" + "));
+    let left = Value::from_iter(counters.left());
+    let books = json!({"entered": counters.entered(), "stored": counters.stored(), "left": left});
+    record.with_text("messages", books, text)
+}
+
 pub(super) async fn inspect(client: &Client, output: Output, queue: &str) -> Result<(), Error> {
     let counts = client.get_queue(queue).await.map_err(Error::queue(queue))?;
     let reply = client.inspect_queue(queue).await.map_err(Error::queue(queue))?;
     let summary = with_counts(Record::default().with("queue", queue), Some(&counts));
+    let summary = with_books(summary, &counts.counters.unwrap_or_default());
     let summary = with_overrides(summary, &counts.overrides);
     let [groups, consumers, tenants] = tables(queue, &reply);
     if output == Output::Json {
@@ -42,6 +60,7 @@ pub(super) async fn inspect(client: &Client, output: Output, queue: &str) -> Res
         return Ok(());
     }
     output.details(&summary);
+    warn_of_short_retention(queue, &counts.attributes.unwrap_or_default());
     for limit in &reply.reached_limits {
         out(&format!("\nA limit was reached in the last 30 seconds: {}", printable(limit)));
     }
@@ -100,8 +119,6 @@ fn tables(queue: &str, reply: &InspectQueueReply) -> [Vec<Record>; 3] {
 
 #[cfg(test)]
 mod tests {
-    use tercet_proto::queue::v1::QueueCounters;
-
     use super::*;
 
     #[test]

@@ -13,12 +13,13 @@ mod transfers;
 use clap::Subcommand;
 use futures::{StreamExt as _, stream};
 use tercet_client::{Client, GetQueueReply, QueueAttributes};
-use tercet_proto::attributes::tag_attributes;
+use tercet_proto::attributes::overridable_attributes;
 use tercet_proto::queue::v1::QueueName;
 use tokio::time::timeout;
 
 use self::attributes::AttributeOptions;
 pub(crate) use self::attributes::{TraceOption, resolve_flag_pair};
+pub(crate) use self::inspect::with_books;
 use self::inspect::with_counts;
 pub(crate) use self::messages::{
     Bodies, DEFAULT_ATTRIBUTE_TYPE, attribute, parse_attribute, parse_name_value, print_sent,
@@ -31,6 +32,7 @@ pub(crate) use self::transfers::run_to_end;
 use self::transfers::{MigrateCommand, RedriveCommand};
 use crate::error::Error;
 use crate::limits::{CONCURRENT_READS, COUNTS_TIMEOUT, LIST_PAGE_SIZE};
+use crate::losses;
 use crate::output::{Confirmation, Output, Record, note};
 use crate::target::{CommonOptions, all_pages};
 use crate::units;
@@ -64,14 +66,14 @@ pub(crate) enum QueueCommand {
         /// Name of the queue.
         queue: String,
     },
-    /// Show why the messages of a queue wait, its blocked message groups, its consumers and its
+    /// Show where the messages of a queue have gone, why the others wait, its blocked message groups, its consumers and its
     /// busiest tenants.
     #[command(after_help = "Example: tercet queue inspect orders")]
     Inspect {
         /// Name of the queue.
         queue: String,
     },
-    /// Change attributes of a queue. The others keep their values.
+    /// Change attributes of a queue. The others keep their values. It asks if that would delete messages.
     #[command(after_help = "Examples:
   tercet queue update orders --visibility-timeout 2m --no-trace
   tercet queue update orders --max-rate 10/s --tenant-max-in-flight 5 --backoff 1s..10m
@@ -81,11 +83,14 @@ pub(crate) enum QueueCommand {
         queue: String,
         #[command(flatten)]
         attributes: AttributeOptions,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// Change limits during an incident, or list such overrides. An override takes precedence over the
     /// queue's own setting, and a deployment does not undo it.
     #[command(after_help = "Examples:
   tercet queue override orders --max-rate 1/s --for 2h
+  tercet queue override orders --retention 8d
   tercet queue override orders --tenant acme --max-in-flight 1
   tercet queue override orders --remove max-rate
   tercet queue override orders --clear")]
@@ -187,10 +192,7 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
     let (client, output) = (options.cluster.queue_client().await?, options.output);
     match command {
         QueueCommand::Create { queue, attributes } => {
-            let created = client.create_queue(&queue, attributes.into()).await;
-            let shard = created.map_err(Error::queue(&queue))?.shard;
-            let text = format!("queue {queue} created in shard {shard}");
-            output.result(&text, &Record::default().with("queue", queue).with("shard", shard));
+            create(&client, output, &queue, attributes.into()).await?;
         }
         QueueCommand::List { search, size: false } => list(&client, output, &search).await?,
         QueueCommand::List { search, size: true } => sizes::list(&client, output, &search).await?,
@@ -210,8 +212,8 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
         QueueCommand::Resume(subject) => {
             set_paused(&client, output, subject, false, DurationOption::default()).await?;
         }
-        QueueCommand::Update { queue, attributes } => {
-            update(&client, output, &queue, attributes.into()).await?;
+        QueueCommand::Update { queue, attributes, confirmation } => {
+            update(&client, output, &queue, attributes.into(), confirmation).await?;
         }
         QueueCommand::Delete { queue, confirmation } => {
             if let Some(warning) = inflows::deletion_warning(options, &queue).await {
@@ -259,23 +261,45 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
     Ok(true)
 }
 
+async fn create(
+    client: &Client,
+    output: Output,
+    queue: &str,
+    attributes: QueueAttributes,
+) -> Result<(), Error> {
+    let shard = client.create_queue(queue, attributes).await.map_err(Error::queue(queue))?.shard;
+    let text = format!("queue {queue} created in shard {shard}");
+    output.result(&text, &Record::default().with("queue", queue).with("shard", shard));
+
+    if let Ok(GetQueueReply { attributes: Some(created), .. }) = client.get_queue(queue).await {
+        losses::warn_of_short_retention(queue, &created);
+    }
+    Ok(())
+}
+
 async fn update(
     client: &Client,
     output: Output,
     queue: &str,
     change: QueueAttributes,
+    confirmation: Confirmation,
 ) -> Result<(), Error> {
-    let changes_delivery = !change.tenants.is_empty()
-        || tag_attributes().any(|attribute| attribute.get(&change).is_some());
+    let losses = losses::of_queue_change(client, queue, change.clone(), Vec::new()).await?;
+    losses::confirm(confirmation, &losses)?;
+
+    let is_overridable = !change.tenants.is_empty()
+        || overridable_attributes().any(|attribute| attribute.get(&change).is_some());
     let updated = client.set_queue_attributes(queue, change).await.map_err(Error::queue(queue))?;
     let overrides = client.get_queue(queue).await.map(|it| it.overrides).unwrap_or_default();
     output.details(&with_settings(Record::default().with("queue", queue), &updated, &overrides));
-    if changes_delivery && !overrides.is_empty() {
+
+    losses::warn_of_short_retention(queue, &updated);
+    if is_overridable && !overrides.is_empty() {
         note(&format!(
             "overrides take precedence over these settings; end them with: tercet queue override \
              {queue} --clear"
         ));
-    } else if changes_delivery {
+    } else if is_overridable {
         note(&format!(
             "Terraform or `tercet apply` may set this back; during an incident use: tercet queue \
              override {queue}"

@@ -3,11 +3,12 @@
 
 use serde_json::Value;
 use tercet_client::{Client, Override, QueueAttributes};
-use tercet_proto::attributes::{Attribute, tag_attributes};
+use tercet_proto::attributes::{Attribute, overridable_attributes};
 
 use super::attributes::{SingleValueOptions, with_attributes};
 use crate::error::Error;
-use crate::output::{Output, Record, note, out, printable};
+use crate::losses;
+use crate::output::{Confirmation, Output, Record, note, out, printable};
 use crate::units::{self, format_time_ms};
 
 /// Arguments of `tercet queue override`.
@@ -25,6 +26,8 @@ pub(crate) struct OverrideOptions {
     /// Remove all overrides of the queue and its tenants, or with --tenant those of that tenant.
     #[arg(long, conflicts_with = "remove")]
     clear: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 /// A queue, or one of its tenants.
@@ -62,7 +65,7 @@ pub(super) async fn change(
         duration_s: options.duration.duration_s.unwrap_or(0),
         until_ms: 0,
     };
-    let given = tag_attributes().filter_map(|attribute| {
+    let given = overridable_attributes().filter_map(|attribute| {
         Some(of_subject(attribute.name, attribute.get(options.values.given())?.to_string()))
     });
     let mut changes: Vec<Override> = given.collect();
@@ -80,6 +83,10 @@ pub(super) async fn change(
         changes.extend(present.into_iter().map(|it| Override { value: String::new(), ..it }));
     }
     if !changes.is_empty() {
+        let losses =
+            losses::of_queue_change(client, &queue, QueueAttributes::default(), changes.clone())
+                .await?;
+        losses::confirm(options.confirmation, &losses)?;
         client.change_overrides(&queue, changes).await.map_err(Error::queue(&queue))?;
     }
     let records: Vec<Record> = read().await?.overrides.iter().map(record).collect();
@@ -168,6 +175,8 @@ pub(super) fn with_settings(
             overridden.extend(attribute.get(declared).map(|value| (attribute.json_name, value)));
         }
     }
+    in_effect.retention_s = in_effect.retention_s.max(declared.retention_s);
+
     let mut record = with_attributes(record, &in_effect);
     for (name, value) in overridden {
         record = record.with_remark(name, &format!("an override; declared: {value}"));

@@ -183,11 +183,13 @@ async fn warn_if_nothing_matches(client: &Client, queue: &str) -> Result<(), Err
 }
 
 fn redrive_record(progress: &GetRedriveReply) -> Record {
+    let left_behind = progress.left_behind();
     let state = match progress {
         GetRedriveReply { none: true, .. } => "never started",
         GetRedriveReply { ended: false, .. } => "running",
         GetRedriveReply { failed: true, .. } => "failed",
         GetRedriveReply { stopped: true, .. } => "cancelled",
+        _ if left_behind.is_some() => "completed in part",
         GetRedriveReply { .. } => "completed",
     };
     Record::default()
@@ -197,6 +199,8 @@ fn redrive_record(progress: &GetRedriveReply) -> Record {
         .with("scanned", progress.scanned)
         .with("matched", progress.matched)
         .with(if progress.delete { "deleted" } else { "moved" }, progress.moved)
+        .with("left_behind", left_behind.as_deref())
+        .shown_if("left_behind", left_behind.is_some())
         .with("blocked", progress.blocked.as_str())
 }
 

@@ -8,6 +8,7 @@
 //!
 //! It is an ordinary consumer: limits, backoff and dead letters come from the queue.
 
+mod endpoint;
 mod event;
 mod handler;
 mod runtime;
@@ -92,7 +93,7 @@ pub(crate) async fn run(options: &CommonOptions, run: RunOptions) -> Result<bool
     let RunOptions { queue, batch_size, batch_window, concurrency, timeout, .. } = run;
     let target = run.url.map(|url| HttpTarget::new(url, run.headers, &run.url_ca));
     let target = target.transpose().map_err(Error::InvalidArgument)?;
-    let client = options.cluster.queue_client().await?;
+    let client = endpoint::connect(&options.cluster).await?;
     let current = read_visibility_timeout(&client, &queue).await.map_err(Error::queue(&queue))?;
     let (updates, visibility_timeout) = watch::channel(current);
     tokio::spawn(follow_visibility_timeout(client.clone(), queue.clone(), updates));

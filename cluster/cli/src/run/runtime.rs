@@ -172,7 +172,7 @@ fn new_trace_header() -> String {
 
 /// The variables that Lambda sets, and that runtimes and libraries read.
 fn default_variables(function: &Function) -> impl Iterator<Item = (&'static str, OsString)> {
-    let Function { name, region, .. } = function;
+    let Function { name, region, command } = function;
     [
         ("AWS_LAMBDA_FUNCTION_NAME", name.into()),
         ("AWS_LAMBDA_FUNCTION_VERSION", "$LATEST".into()),
@@ -182,6 +182,8 @@ fn default_variables(function: &Function) -> impl Iterator<Item = (&'static str,
         ("AWS_LAMBDA_LOG_STREAM_NAME", "$LATEST".into()),
         ("AWS_REGION", region.into()),
         ("AWS_DEFAULT_REGION", region.into()),
+        // The client for Node.js ignores its argument since version 4.
+        ("_HANDLER", command.last().cloned().unwrap_or_default()),
         ("LAMBDA_TASK_ROOT", std::env::current_dir().unwrap_or_default().into()),
     ]
     .into_iter()

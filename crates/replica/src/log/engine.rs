@@ -93,6 +93,8 @@ pub(crate) struct ScrubPosition {
     pub offset: u32,
     /// The newest segment when the pass began. A busy log grows faster than it is scrubbed.
     pub last_segment: Option<u64>,
+    /// If set, the entries of other shards are skipped.
+    pub only_shard: Option<ShardId>,
 }
 
 /// The result of one step of scrubbing the log.

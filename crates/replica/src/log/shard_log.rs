@@ -4,6 +4,7 @@
 //! All shards of a process write to one [`LogEngine`]. This type passes the changes of its shard to
 //! that engine, caches the newest entries, and tracks how far they are synced.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,10 +18,12 @@ use tercet_machine::ShardId;
 use tokio::sync::{oneshot, watch};
 
 use super::cache::TailCache;
-use super::engine::{BodyLocation, LogEngine, LogJob, LogOp, ShardLogState, reset_id};
+use super::engine::{
+    BodyLocation, LogEngine, LogJob, LogOp, ScrubPosition, ShardLogState, reset_id,
+};
 use super::read_buffer::ReadBuffer;
 use crate::codec;
-use crate::limits::MAX_APPLY_AHEAD_BYTES;
+use crate::limits::{MAX_APPLY_AHEAD_BYTES, SCRUB_STEP_BYTES};
 use crate::raft_types::{Config, Entry, LogId, Vote};
 
 struct SharedState {
@@ -134,6 +137,19 @@ impl ShardLog {
         } else {
             Err(io::ErrorKind::UnexpectedEof.into())
         }
+    }
+
+    /// Verifies the entries of this shard on the disk. Each step blocks the thread, and returns the indexes of
+    /// the damaged entries that it has found.
+    pub(crate) fn scrub(&self) -> impl Iterator<Item = BTreeSet<u64>> {
+        let mut next =
+            Some(ScrubPosition { only_shard: Some(self.shard), ..ScrubPosition::default() });
+        std::iter::from_fn(move || {
+            let step = self.engine.scrub(next?, SCRUB_STEP_BYTES);
+            next = step.next;
+            let own = step.damaged.into_iter().filter(|(shard, _)| *shard == self.shard);
+            Some(own.map(|(_, index)| index).collect())
+        })
     }
 
     /// Discards the read buffer, so that the next bodies come from the disk or the entry cache.

@@ -21,6 +21,7 @@ use super::errors::ShardError;
 use super::handle::RaftGroup;
 use super::peer_queries::hello_at;
 use super::removal::membership_of_leader;
+use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::net::{ConnectionClass, Request};
 use crate::raft_types::StoredMembership;
 
@@ -137,13 +138,15 @@ pub(super) async fn verify_own_copy<M: Machine>(shard: &RaftGroup<M>) -> Result<
     let (position, snapshot) = run_blocking(move || rows.checkpoint()).await??;
     let reader = run_blocking(move || snapshot.open()).await??;
 
-    let mut steps = reader.verify();
-    loop {
-        let began = Instant::now();
-        let Some(step) = run_in_place(|| steps.next()) else { break };
-        step?;
-        // Clients keep half of the disk's time.
-        sleep(began.elapsed()).await;
+    for file in &reader.files {
+        let mut offset = 0;
+        while offset < file.bytes {
+            let began = Instant::now();
+            offset += run_in_place(|| reader.read(&file.name, offset, SNAPSHOT_CHUNK_BYTES))?.len()
+                as u64;
+            // Clients keep half of the disk's time.
+            sleep(began.elapsed()).await;
+        }
     }
 
     shard.check_intact()?;

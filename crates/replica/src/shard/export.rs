@@ -13,7 +13,7 @@
 //! only a replica that has verified its files and bodies sends it.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
@@ -23,6 +23,7 @@ use tokio::time::timeout;
 
 use super::errors::ShardError;
 use super::handle::RaftGroup;
+use super::status::ShardControl as _;
 use crate::limits::{EXPORT_PART_BYTES, MAX_EXPORT_PARTS_WAITING, MAX_WRITE_PAUSE};
 use crate::state::{BackupChunk, SnapshotReader, visit_all};
 
@@ -156,17 +157,25 @@ impl<M: Machine> RaftGroup<M> {
         send(parts, ExportPart { index, ..ExportPart::default() })
     }
 
-    /// Reads all files and bodies. The hash does not cover the bodies, and its rows may come from a cache.
+    /// Scrubs this replica. The hash does not cover the bodies, and its rows may come from a cache.
     fn verify_copy(&self, parts: &PartSender) -> Result<(), ShardError> {
-        let _log_hold = self.0.log.hold();
-        self.0.log.clear_read_buffer();
-        let (_, data) = self.0.state.rows.checkpoint()?;
+        let log = self.0.log.scrub().map(|damaged| {
+            let Some(index) = damaged.first() else { return Ok(()) };
+            self.on_damaged_entries(&damaged)?;
+            Err(StoreFailure(format!("log entry {index} is damaged, and is being repaired")).into())
+        });
+        let files = self.scrub_rows()?.map(|file| file.map(drop).map_err(ShardError::from));
 
-        for step in data.open()?.verify() {
+        let mut began = Instant::now();
+        for step in log.chain(files) {
             step?;
             if parts.is_closed() {
                 return Err(ShardError::ReceiverGone);
             }
+
+            // Clients keep half of the disk's time.
+            std::thread::sleep(began.elapsed());
+            began = Instant::now();
         }
         Ok(())
     }

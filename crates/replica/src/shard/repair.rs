@@ -75,7 +75,7 @@ async fn halt_if_another_is_intact<M: Machine>(shard: &RaftGroup<M>, index: u64)
 pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
     let (mut missing_since, mut transferred_at): (Option<Instant>, Option<Instant>) = (None, None);
     let (mut cursor, mut is_repairing) = (0_usize, false);
-    let mut index_at_damage = None;
+    let mut applied_at_last_tick = 0;
     loop {
         let pause = async {
             match is_repairing {
@@ -92,11 +92,9 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
         }
 
         if shard.0.state.rows.latent_damage().is_some() && !shard.is_damaged() {
-            let index = *index_at_damage.get_or_insert(*shard.0.state.applied_index.borrow());
-            halt_if_another_is_intact(&shard, index).await;
-        } else {
-            index_at_damage = None;
+            halt_if_another_is_intact(&shard, applied_at_last_tick).await;
         }
+        applied_at_last_tick = *shard.0.state.applied_index.borrow();
 
         let damaged = shard.0.state.rows.quarantine();
         is_repairing = !damaged.is_empty();

@@ -305,7 +305,7 @@ impl<M: Machine> RaftGroup<M> {
             recovery: self.0.state.recovery(),
             time: self.0.state.time(),
             halted,
-            is_damaged: self.is_damaged(),
+            is_damaged: self.is_damaged() || self.0.state.rows.latent_damage().is_some(),
             snapshot_error: self.snapshot_error(),
             repairing,
             health: ReplicaHealth::default(),

@@ -4,6 +4,7 @@
 //! Damage is *latent* while only the checksum of a whole file shows it. Each read has a checksum of its own,
 //! so such a replica can still serve, and does so if no other one is intact (see `shard::repair`).
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use parking_lot::Mutex;
@@ -38,8 +39,8 @@ pub(super) fn shows_damage(failure: &StoreFailure) -> bool {
 #[derive(Default)]
 pub(super) struct Damage {
     halting: Mutex<Option<String>>,
-    /// The damaged file, or its database, and the error.
-    latent: Mutex<Option<(PathBuf, String)>>,
+    /// The error of each damaged file, or of its database.
+    latent: Mutex<BTreeMap<PathBuf, String>>,
 }
 
 impl Damage {
@@ -49,13 +50,14 @@ impl Damage {
 
     /// Latent damage ends when its file is deleted.
     pub(super) fn latent(&self) -> Option<String> {
-        let (path, error) = self.latent.lock().clone()?;
-        path.exists().then_some(error)
+        let mut latent = self.latent.lock();
+        latent.retain(|path, _| path.exists());
+        latent.values().next().cloned()
     }
 
     pub(super) fn report_latent(&self, path: PathBuf, failure: &StoreFailure) {
         if shows_damage(failure) {
-            *self.latent.lock() = Some((path, failure.0.clone()));
+            self.latent.lock().insert(path, failure.0.clone());
         }
     }
 
@@ -76,6 +78,6 @@ impl Damage {
 
     pub(super) fn clear(&self) {
         *self.halting.lock() = None;
-        *self.latent.lock() = None;
+        self.latent.lock().clear();
     }
 }

@@ -31,6 +31,10 @@ fn damaged_store(kind: &str) -> TestStore {
     store
 }
 
+fn knows_of_damage(store: &TestStore) -> bool {
+    store.rows.damage().is_some() || store.rows.latent_damage().is_some()
+}
+
 fn passes_scrub(store: &TestStore) -> bool {
     store.rows.scrub().is_ok_and(|mut files| files.all(|file| file.is_ok()))
 }
@@ -40,7 +44,7 @@ fn the_scrub_finds_it() {
     assert!(passes_scrub(&filled_store()));
     for kind in KINDS {
         let store = damaged_store(kind);
-        assert!(!passes_scrub(&store) && store.rows.latent_damage().is_some(), "{kind}");
+        assert!(!passes_scrub(&store) && knows_of_damage(&store), "{kind}");
     }
 }
 
@@ -49,7 +53,7 @@ fn the_sender_of_a_snapshot_finds_it() {
     for kind in KINDS {
         let store = damaged_store(kind);
         let is_sent = store.rows.checkpoint().is_ok_and(|(_, snapshot)| copy(&snapshot).is_ok());
-        assert!(!is_sent && store.rows.latent_damage().is_some(), "{kind}");
+        assert!(!is_sent && knows_of_damage(&store), "{kind}");
     }
 }
 

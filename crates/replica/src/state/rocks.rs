@@ -35,7 +35,7 @@ use tercet_machine::{
 use super::bodies::{BodyIndexEntry, EntrySlices};
 use super::body_relocation::{read_log_body, relocate, store_bodies};
 use super::compaction::{BLOB_BYTES, body_property, compact_dead};
-use super::damage::{Damage, corruption, is_corruption, shows_damage};
+use super::damage::{Damage, corruption, shows_damage};
 use super::engine::{Footprint, Position, RowEngine, RowScrub, read_position};
 use super::flush::{Flusher, RowStore, WriteState};
 use super::memtable::{BodyState, Memtables};
@@ -486,16 +486,11 @@ impl RowEngine for RocksRows {
         // Only the manifest of a checkpoint is at rest. The checkpoint would pin its files, so it is not kept.
         let (db_dir, files) = self.with_flushed(|db| {
             let (_, copy) = self.checkpoint_of(db)?;
-            Ok((db.path().to_owned(), copy.stored_files()))
+            Ok((db.path().to_owned(), copy.stored_files()?))
         })?;
-        if let Err(failure) = &files
-            && is_corruption(failure)
-        {
-            self.store.report_damage_in(&db_dir, None, failure);
-        }
 
         let store = Arc::downgrade(&self.store);
-        let steps = files?.into_iter();
+        let steps = files.into_iter();
         Ok(Box::new(
             steps.map_while(move |file| Some(scrub_file(&*store.upgrade()?, &db_dir, &file))),
         ))

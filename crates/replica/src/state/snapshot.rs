@@ -18,7 +18,7 @@ use tercet_machine::StoreFailure;
 
 use super::bodies::BODIES_FILE;
 use super::file_checksums::{self, StoredFile};
-use crate::limits::{BACKUP_CHUNK_BYTES, SNAPSHOT_CHUNK_BYTES};
+use crate::limits::BACKUP_CHUNK_BYTES;
 
 /// A table or blob file never changes. It begins or ends with something random within so many bytes:
 /// the id of the session that wrote a table, or the nonce of a sealed body.
@@ -260,19 +260,6 @@ impl SnapshotReader {
             unverified.remove(name);
         }
         Ok(())
-    }
-
-    /// Verifies all files and bodies. Each step reads a chunk, and blocks the thread.
-    pub(crate) fn verify(&self) -> impl Iterator<Item = io::Result<()>> {
-        let mut files = self.files.iter().peekable();
-        let mut offset = 0;
-        std::iter::from_fn(move || {
-            while files.next_if(|file| offset >= file.bytes).is_some() {
-                offset = 0;
-            }
-            let chunk = self.read(&files.peek()?.name, offset, SNAPSHOT_CHUNK_BYTES);
-            Some(chunk.map(|chunk| offset += chunk.len() as u64))
-        })
     }
 
     /// Reads about `count` bytes of a file, and at least one. Fails if it is damaged. This blocks the thread.

@@ -155,6 +155,7 @@ async fn a_replica_with_a_damaged_body_in_its_log_gives_no_hash_before_its_repai
     let replica = &cluster.nodes[&node].replica;
     let hash = || collect_parts(replica.export_hash(SHARD, None).expect("the node has the shard"));
     hash().await.expect_err("a body is damaged");
+    write_and_converge(&cluster).await;
     let status = || cluster.shard(node, SHARD).status();
     wait_for("the body is repaired", || status().repairing.is_none().then_some(())).await;
     hash().await.expect("all is intact");

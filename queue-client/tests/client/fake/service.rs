@@ -264,7 +264,10 @@ impl Queue for Fake {
     ) -> Result<Response<SetQueueAttributesReply>, Status> {
         let call = call.into_inner();
         self.record("SetQueueAttributes", call.request, 0).await?;
-        Ok(Response::new(SetQueueAttributesReply { attributes: call.attributes }))
+        Ok(Response::new(SetQueueAttributesReply {
+            attributes: call.attributes,
+            would_delete: String::new(),
+        }))
     }
 
     async fn delete_queue(

@@ -184,6 +184,14 @@ pub enum DueWork {
         /// Whether this concerns the copies that a subscription delivers, and not dead letters.
         is_forward: bool,
     },
+    /// A dead letter cannot move to another shard, because a recovery has lost its body.
+    #[bilrost(tag(21), message)]
+    MissingBody {
+        /// The queue.
+        queue: QueueId,
+        /// The message's position.
+        seq: u64,
+    },
 }
 
 tercet_machine::tagged_enum!(DueWork::Erase { queue });
@@ -270,6 +278,7 @@ impl DueWork {
             | Self::ResumeLanes { .. }
             | Self::RateSlots { .. }
             | Self::EndOverrides { .. }
+            | Self::MissingBody { .. }
             | Self::Block { .. }
             | Self::ForwardBatch { .. }
             | Self::CorrectDelays { .. }

@@ -15,6 +15,7 @@ use crate::commands::migration::{
 use crate::commands::outbox_record::OutboxRecord;
 use crate::limits::{MAX_LANES, MAX_QUEUE_SLOTS, MAX_QUEUES};
 use crate::model::delay::SetBack;
+use crate::model::departure::Departure;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::handover::NewQueueRequest;
 use crate::model::ids::{DeliveryNumber, QueueId};
@@ -97,7 +98,10 @@ impl QueueMachine {
                     self.publish_target(context, target, 0, rows);
                 }
                 self.forget_incoming(target, rows);
-                self.change_queue(target, |queue| queue.lanes.end_arrival());
+                self.change_queue(target, |queue| {
+                    queue.lanes.end_arrival();
+                    queue.book_migration_difference(context.now);
+                });
             }
         }
         Ok(())
@@ -283,7 +287,7 @@ impl QueueMachine {
         }
         self.change_queue(target, |queue| {
             if is_dropped {
-                queue.counters.totals.purged = queue.counters.totals.purged.saturating_add(1);
+                queue.count_departures(Departure::Purged, 1, context.now);
             } else {
                 queue.add_migrated(context.now, state, row, rows);
             }

@@ -147,6 +147,8 @@ attributes! {
     is_paused: bool = false;
     /// Who has set the dead-letter policy; see [`crate::Flow::creator`].
     dead_letter_creator: String = String::new();
+    /// Whether messages are deleted at the end of the retention although there is a dead-letter queue.
+    drop_expired: bool = false;
 }
 
 /// When undecided half messages are checked with their producers.
@@ -185,6 +187,8 @@ pub enum DeadLetterCount {
     /// Seconds since the message became visible (CMQ's policy 1). A leased message moves when its
     /// lease ends.
     Age = 2,
+    /// The end of the retention. It is the reason of a dead letter, and no policy can count it.
+    Expired = 3,
 }
 
 impl DeadLetterPolicy {
@@ -205,6 +209,7 @@ impl Attributes {
             DeadLetterCount::Age => {
                 age_range.contains(&policy.limit) && policy.limit < self.retention_s
             }
+            DeadLetterCount::Expired => false,
             DeadLetterCount::Received | DeadLetterCount::Failed => {
                 (1..=MAX_DEAD_LETTER_LIMIT).contains(&policy.limit)
             }
@@ -271,6 +276,7 @@ impl Attributes {
                 Control::TenantMaxInFlight(count) => result.tenant_max_in_flight = count,
                 Control::TenantMaxRate(rate) => result.tenant_max_rate = rate,
                 Control::Backoff(backoff) => result.backoff = backoff,
+                Control::Retention(seconds) => result.retention_s = seconds.max(self.retention_s),
             }
         }
         result
@@ -330,8 +336,23 @@ impl Attributes {
         u64::from(self.visibility_timeout_s).saturating_mul(1_000)
     }
 
+    /// The retention in effect.
     pub(crate) fn retention_ms(&self) -> u64 {
-        u64::from(self.retention_s).saturating_mul(1_000)
+        let overridden = self.overrides.iter().find_map(Override::retention_s);
+        u64::from(overridden.unwrap_or(0).max(self.retention_s)).saturating_mul(1_000)
+    }
+
+    /// Whether messages become dead letters at the end of the retention, instead of being deleted.
+    #[must_use]
+    pub const fn expires_to_dead_letters(&self) -> bool {
+        self.dead_letter.is_some() && !self.drop_expired
+    }
+
+    /// Whether these attributes delete an old message that `other` would keep.
+    #[must_use]
+    pub fn deletes_sooner_than(&self, other: &Self) -> bool {
+        self.retention_ms() < other.retention_ms()
+            || (other.expires_to_dead_letters() && !self.expires_to_dead_letters())
     }
 
     /// Whether a message that has used up its attempts waits for the next receive.
@@ -344,7 +365,7 @@ impl Attributes {
         self.dead_letter.as_ref().is_some_and(|policy| match policy.count {
             DeadLetterCount::Received => attempts.received >= policy.limit,
             DeadLetterCount::Failed => attempts.failed >= policy.limit,
-            DeadLetterCount::Age => false,
+            DeadLetterCount::Age | DeadLetterCount::Expired => false,
         })
     }
 

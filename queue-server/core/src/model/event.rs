@@ -27,7 +27,7 @@ pub enum EventKind {
     /// Its lease expired. Detail: the receipt.
     LeaseEnded = 8,
     /// Moved to a dead-letter queue. Detail: the limit that it reached, 0 for receives, 1 for
-    /// failures and 2 for age. Other queue: the dead-letter queue.
+    /// failures, 2 for age and 3 for the retention. Other queue: the dead-letter queue.
     DeadLettered = 9,
     /// Came from another queue. Detail: its position, or 0 if it is delayed. Other queue: where
     /// it came from.

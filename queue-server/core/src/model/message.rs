@@ -95,6 +95,8 @@ pub struct Origin {
     pub redriven: u32,
     /// Whether its last move was a redrive.
     pub is_redriven: bool,
+    /// Whether the end of a retention has made it a dead letter since its last redrive.
+    pub has_expired_before: bool,
 }
 
 /// How a message was published. Every subscription has a copy with an id of its own.
@@ -176,6 +178,11 @@ impl MessageRow {
         self.origin.as_ref().is_some_and(|origin| !origin.is_redriven)
     }
 
+    /// See [`Origin::has_expired_before`].
+    pub(crate) fn has_expired_before(&self) -> bool {
+        self.origin.as_ref().is_some_and(|origin| origin.has_expired_before)
+    }
+
     /// Whether a queue has to look up its unique key before it takes it from a topic.
     pub(crate) const fn is_checked_for_uniqueness(&self) -> bool {
         !self.unique_key.is_empty() && self.origin.is_none()
@@ -190,7 +197,12 @@ impl MessageRow {
 impl Origin {
     /// The same origin after one more redrive.
     pub(crate) fn redriven_again(self) -> Self {
-        Self { redriven: self.redriven.saturating_add(1), is_redriven: true, ..self }
+        Self {
+            redriven: self.redriven.saturating_add(1),
+            is_redriven: true,
+            has_expired_before: false,
+            ..self
+        }
     }
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod attempts;
 pub(crate) mod attributes;
 pub(crate) mod controls;
 pub(crate) mod delay;
+pub(crate) mod departure;
 pub(crate) mod event;
 pub(crate) mod filter;
 pub(crate) mod flow;

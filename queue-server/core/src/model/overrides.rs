@@ -1,11 +1,11 @@
-//! An operator's *overrides*. Each takes precedence over one attribute that controls delivery, and is
+//! An operator's *overrides*. Each takes precedence over one attribute, and is
 //! kept apart from it. So a deployment that declares the attributes again does not undo it.
 
 use std::mem::discriminant;
 
 use tercet_machine::TimestampMs;
 
-use crate::limits::{MAX_TENANT_BYTES, TENANT_LIMITS_BYTES};
+use crate::limits::{MAX_RETENTION_S, MAX_TENANT_BYTES, TENANT_LIMITS_BYTES};
 use crate::model::controls::{Backoff, Rate, TenantLimits};
 
 /// An attribute that can be overridden, with its value; see [`crate::Attributes`].
@@ -29,6 +29,9 @@ pub enum Control {
     /// `backoff`.
     #[bilrost(6)]
     Backoff(Backoff),
+    /// `retention_s`. The longer of the two applies.
+    #[bilrost(7)]
+    Retention(u32),
 }
 
 tercet_machine::tagged_enum!(Control::Paused(is_paused));
@@ -50,6 +53,19 @@ impl Override {
     /// Whether both are of the same attribute, whatever their values.
     pub(crate) fn has_same_target(&self, other: &Self) -> bool {
         self.tenant == other.tenant && discriminant(&self.control) == discriminant(&other.control)
+    }
+
+    /// Its value, if it overrides the retention.
+    pub(crate) const fn retention_s(&self) -> Option<u32> {
+        match self.control {
+            Control::Retention(seconds) => Some(seconds),
+            _ => None,
+        }
+    }
+
+    /// Whether it would shorten the declared retention, or drop messages later by ending.
+    pub(crate) fn could_drop_messages(&self, declared_s: u32) -> bool {
+        self.retention_s().is_some_and(|seconds| seconds < declared_s || self.until.is_some())
     }
 
     /// Whether it names an attribute that exists.
@@ -77,7 +93,10 @@ impl Control {
             Self::Paused(is_paused) => Some(TenantLimits { is_paused, ..limits }),
             Self::MaxInFlight(count) => Some(TenantLimits { max_in_flight: Some(count), ..limits }),
             Self::MaxRate(rate) => Some(TenantLimits { max_rate: Some(rate), ..limits }),
-            Self::TenantMaxInFlight(_) | Self::TenantMaxRate(_) | Self::Backoff(_) => None,
+            Self::TenantMaxInFlight(_)
+            | Self::TenantMaxRate(_)
+            | Self::Backoff(_)
+            | Self::Retention(_) => None,
         }
     }
 
@@ -85,6 +104,7 @@ impl Control {
         match self {
             Self::MaxRate(rate) | Self::TenantMaxRate(rate) => rate.is_valid(),
             Self::Backoff(backoff) => backoff.is_valid(),
+            Self::Retention(seconds) => seconds <= MAX_RETENTION_S,
             Self::Paused(_) | Self::MaxInFlight(_) | Self::TenantMaxInFlight(_) => true,
         }
     }

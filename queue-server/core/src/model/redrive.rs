@@ -137,6 +137,14 @@ pub struct RedriveJob {
     /// The queue's next delivery number at the start. Messages in transit with a lower number were
     /// sent by an earlier redrive.
     pub(crate) first_delivery: DeliveryNumber,
+    /// How many messages had come into the queue at the start.
+    pub(crate) entered_at_start: u64,
+    /// Once it is done: messages that it could not look at, because they were delayed or in flight.
+    pub left_invisible: u64,
+    /// Once it is done: visible messages that it has left although it has no filter. Most have no origin.
+    pub left_visible: u64,
+    /// The messages that it could not reach at the start.
+    pub(crate) invisible_at_start: u64,
 }
 
 impl Tagged for RedriveJob {}
@@ -198,6 +206,10 @@ impl RedriveJob {
             next_step_at: now,
             home,
             first_delivery,
+            entered_at_start: 0,
+            left_invisible: 0,
+            left_visible: 0,
+            invisible_at_start: 0,
         }
     }
 

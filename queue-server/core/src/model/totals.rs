@@ -1,15 +1,14 @@
 //! The cumulative counters of a queue, for its status and its metrics.
 
+use crate::model::departure::Departure;
+
 /// Defines the totals, and how those of two queues are added.
 macro_rules! totals {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// Totals since a queue was created. Units: messages.
         ///
-        /// Invariant: `sent + arrived + rewound` = visible + leased + delayed + half + `acked` +
-        /// `expired` + `purged` + `dead_lettered` + `half_rolled_back` +
-        /// `forwarded` + `given_up` + `redriven`. For a queue that is being migrated here, messages
-        /// that have not arrived yet are missing from the right side of the equation. Retained
-        /// messages are not migrated, and count as acked.
+        /// Invariant: [`Self::entered`] = the stored messages + [`Self::left`] for all reasons. Messages that
+        /// a migration has yet to bring count as stored. Those that are retained for a rewind have left.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
         pub struct QueueTotals {
             $($(#[$doc])* pub $name: u64,)*
@@ -37,7 +36,7 @@ totals! {
     acked,
     /// Outlived the retention.
     expired,
-    /// Dropped by a purge, or deleted by their ids.
+    /// Dropped by a purge.
     purged,
     /// Moved to the dead-letter queue.
     dead_lettered,
@@ -48,17 +47,53 @@ totals! {
     /// Half messages that were committed.
     half_committed,
     /// Half messages that were rolled back.
-    half_rolled_back,
+    rolled_back,
     /// Commits that came after a rollback, and rollbacks after a commit. They were refused.
     conflicting_decisions,
     /// Acked messages that a rewind made visible again.
     rewound,
     /// Moved to the queue of their subscription's endpoint.
     forwarded,
-    /// Dropped by a subscription that could not deliver them, or lost in transit to a recovered shard.
+    /// Dropped by a subscription that could not deliver them.
     given_up,
     /// Moved by a redrive, or by their ids.
     redriven,
     /// FIFO sequence numbers that no message has got, because a restore or a recovery has skipped them.
     skipped_sequences,
+    /// Deleted by an operator.
+    deleted,
+    /// Replaced by newer messages with their unique keys.
+    replaced,
+    /// Lost in the recovery of a shard.
+    lost,
+}
+
+impl QueueTotals {
+    /// The messages that have come into the queue.
+    #[must_use]
+    pub const fn entered(&self) -> u64 {
+        self.sent.saturating_add(self.arrived).saturating_add(self.rewound)
+    }
+
+    /// The messages that have left the queue for this reason.
+    #[must_use]
+    pub const fn left(mut self, reason: Departure) -> u64 {
+        *self.left_mut(reason)
+    }
+
+    pub(crate) const fn left_mut(&mut self, reason: Departure) -> &mut u64 {
+        match reason {
+            Departure::Acked => &mut self.acked,
+            Departure::Forwarded => &mut self.forwarded,
+            Departure::DeadLettered => &mut self.dead_lettered,
+            Departure::Redriven => &mut self.redriven,
+            Departure::Expired => &mut self.expired,
+            Departure::GivenUp => &mut self.given_up,
+            Departure::Purged => &mut self.purged,
+            Departure::Deleted => &mut self.deleted,
+            Departure::Replaced => &mut self.replaced,
+            Departure::RolledBack => &mut self.rolled_back,
+            Departure::Lost => &mut self.lost,
+        }
+    }
 }

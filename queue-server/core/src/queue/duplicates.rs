@@ -9,6 +9,7 @@ use crate::commands::command::NewMessage;
 use crate::commands::migration::MigrationMessage;
 use crate::commands::outbox_record::OutboxRecord;
 use crate::limits::{IDEMPOTENCY_WINDOW_S, MAX_BATCH, MAX_CLOCK_SKEW_MS};
+use crate::model::departure::Departure;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{MessageId, QueueId};
 use crate::model::message::{MessageRow, UniqueMode};
@@ -211,7 +212,7 @@ impl Queue {
                 return self.release_unique_key(id, rows);
             }
         }
-        self.counters.totals.purged = self.counters.totals.purged.saturating_add(1);
+        self.count_departures(Departure::Replaced, 1, now);
         self.record_event(NewEvent::new(now, id, EventKind::Deleted, 0), rows);
     }
 

@@ -52,16 +52,24 @@ impl Queue {
 
     /// The age at which a message becomes a dead letter, if there is one. Units: milliseconds.
     pub(crate) fn dead_letter_age_ms(&self) -> Option<u64> {
-        let age_ms = self.definition.attributes.dead_letter_age_ms()?;
-        Some(if self.has_lost_its_endpoint() { 0 } else { age_ms })
+        let attributes = &self.definition.attributes;
+        match attributes.dead_letter_age_ms() {
+            Some(_) if self.has_lost_its_endpoint() => Some(0),
+            None if self.expires_to_dead_letters() => Some(attributes.retention_ms()),
+            age_ms => age_ms,
+        }
     }
 
-    /// Whether any message may be waiting for the dead-letter queue.
+    /// Whether any message may be waiting for the dead-letter queue, or will be by the next attempt.
     pub(crate) fn may_have_dead_letters(&self) -> bool {
         let counts_age = self.definition.attributes.dead_letter_age_ms().is_some();
         self.waiting.parked.dead_letters() > 0
             || self.leases.in_transit() > 0
             || (counts_age && self.lanes.visible() > 0)
+            || self
+                .lanes
+                .oldest()
+                .is_some_and(|it| self.is_too_old(it, self.counters.dead_letter_retry_at))
     }
 
     /// Lets the next tick try the dead letters, for example because they have another queue now.
@@ -94,7 +102,13 @@ impl Queue {
         count: DeadLetterCount,
     ) -> DeadLetterCount {
         let is_given_up = self.has_exhausted_attempts(attempts) || self.has_lost_its_endpoint();
-        if self.kind != QueueKind::Named && is_given_up { DeadLetterCount::Failed } else { count }
+        if is_given_up && self.kind != QueueKind::Named {
+            DeadLetterCount::Failed
+        } else if is_given_up || count == DeadLetterCount::Age {
+            count
+        } else {
+            DeadLetterCount::Expired
+        }
     }
 
     /// Records that a subscription could not deliver a message.

@@ -1,5 +1,6 @@
 //! One queue: its `parts`, and the operations that combine them. It knows of no other queue.
 
+mod books;
 mod delays;
 pub(crate) mod duplicates;
 mod failures;

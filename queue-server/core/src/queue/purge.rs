@@ -6,6 +6,7 @@
 use tercet_machine::{Rows, TimestampMs};
 
 use crate::limits::{MAX_ERASED_MESSAGES, max_lanes_per_step};
+use crate::model::departure::Departure;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, MessageId};
 use crate::model::position::lane_start;
@@ -26,7 +27,7 @@ impl Queue {
         self.unblock_dead_letters();
         self.dedup.purge();
         let dropped = visible.saturating_add(waiting).saturating_add(half);
-        self.counters.totals.purged = self.counters.totals.purged.saturating_add(dropped);
+        self.count_departures(Departure::Purged, dropped, now);
         // A message in transit to another shard is dropped later if that shard rejects it.
         let leased = self.list_leases(usize::MAX, |lease| !lease.is_in_transit);
         let dropped = dropped.saturating_add(u64::try_from(leased.len()).unwrap_or(u64::MAX));
@@ -40,7 +41,7 @@ impl Queue {
 
     /// Counts a message that an operator has deleted, by its id or by a filter.
     pub(crate) fn count_deletion(&mut self, now: TimestampMs, id: MessageId, rows: &mut Rows) {
-        self.counters.totals.purged = self.counters.totals.purged.saturating_add(1);
+        self.count_departures(Departure::Deleted, 1, now);
         self.record_event(NewEvent::new(now, id, EventKind::Deleted, 0), rows);
     }
 

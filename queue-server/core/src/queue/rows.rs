@@ -67,6 +67,8 @@ pub(crate) struct QueueCounters {
     pub(crate) last_expiry: TimestampMs,
     /// The messages that had expired until then, since the last gap of `RECENT_EXPIRY_MS`.
     pub(crate) recently_expired: u64,
+    /// Whether a message that has expired in another queue has arrived since this one was last empty.
+    pub(crate) has_expired_arrivals: bool,
 }
 
 impl Default for QueueCounters {
@@ -84,6 +86,7 @@ impl Default for QueueCounters {
             suspended_until: TimestampMs(0),
             last_expiry: TimestampMs(0),
             recently_expired: 0,
+            has_expired_arrivals: false,
         }
     }
 }

@@ -10,6 +10,7 @@ use tercet_machine::{Context, Rows, TimestampMs};
 use crate::commands::command::{SettleAction, Settlement};
 use crate::limits::{MAX_DELAY_MS, MAX_LEASE_MS, MIN_LAST_LEASE_MS};
 use crate::model::attempts::DeliveryAttempts;
+use crate::model::departure::Departure;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::DeliveryNumber;
 use crate::model::position::lane_of;
@@ -35,7 +36,7 @@ impl Queue {
         if matches!(self.kind, QueueKind::Pushed { .. }) {
             self.counters.failing = None;
         }
-        self.counters.totals.acked = self.counters.totals.acked.saturating_add(1);
+        self.count_departures(Departure::Acked, 1, context.now);
     }
 
     /// Keeps an acked message for a rewind. Returns false if it has to be erased.

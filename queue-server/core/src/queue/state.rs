@@ -16,6 +16,7 @@
 use tercet_machine::{Count as _, Layout, Rows, TimestampMs};
 
 use crate::model::attempts::DeliveryAttempts;
+use crate::model::departure::Departure;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::model::message::{self, MessageRow};
@@ -288,6 +289,7 @@ impl Queue {
     }
 
     fn append_to(&mut self, lane: u32, row: &MessageRow, rows: &mut Rows) -> u64 {
+        self.counters.has_expired_arrivals |= row.has_expired_before();
         let seq = self.lanes.append(lane, row.enqueued);
         rows.encode_new(&keys::message(self.id, seq), row);
         let is_packed = false;
@@ -399,11 +401,9 @@ impl Queue {
         let is_purged = self.is_purged(seq);
         let kind = if is_purged { EventKind::Purged } else { EventKind::Expired };
         self.record_event(NewEvent::new(now, self.index.id(seq), kind, 0), rows);
-        if is_purged {
-            self.counters.totals.purged = self.counters.totals.purged.saturating_add(1);
-        } else {
-            self.count_expired(1, now);
-        }
+
+        let reason = if is_purged { Departure::Purged } else { Departure::Expired };
+        self.count_departures(reason, 1, now);
     }
 
     /// Removes a message that is neither ready, leased nor parked, with its body.

@@ -2,10 +2,12 @@
 
 use tercet_machine::{Layout as _, Rows, TimestampMs};
 
-use crate::limits::{MAX_FORWARD_RETRY_MS, MAX_SUSPENSION_MS, RECENT_EXPIRY_MS};
+use crate::limits::{MAX_FORWARD_RETRY_MS, MAX_SUSPENSION_MS};
 use crate::model::delay::SetBack;
+use crate::model::departure::Departure;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::MessageId;
+use crate::model::message::MessageRow;
 use crate::model::position::lane_of;
 use crate::model::queue_kind::QueueKind;
 use crate::model::schedule::Schedule;
@@ -48,27 +50,36 @@ impl Queue {
         self.time_of_age(enqueued, self.definition.attributes.retention_ms())
     }
 
-    /// How many messages have expired in a row, unless the last one did so long before `now`.
-    pub(crate) fn recently_expired(&self, now: TimestampMs) -> u64 {
-        let is_recent = now.since(self.counters.last_expiry) < RECENT_EXPIRY_MS;
-        if is_recent { self.counters.recently_expired } else { 0 }
+    /// Whether messages become dead letters at the end of the retention. Those of a subscription that was
+    /// removed do not wait for ever for its dead-letter queue.
+    pub(crate) const fn expires_to_dead_letters(&self) -> bool {
+        self.definition.attributes.expires_to_dead_letters() && self.end.is_none()
     }
 
-    /// Counts messages that have outlived the retention, in whatever state they were.
-    pub(crate) fn count_expired(&mut self, count: u64, now: TimestampMs) {
-        self.counters.totals.expired = self.counters.totals.expired.saturating_add(count);
-        self.note_loss(count, now);
+    /// When a message is deleted because of its age.
+    fn deletion_time(&self, row: &MessageRow) -> TimestampMs {
+        if self.expires_to_dead_letters() && !row.has_expired_before() {
+            return NEVER;
+        }
+        self.expiry(row.enqueued)
     }
 
-    /// Adds messages to [`Self::recently_expired`].
-    pub(crate) fn note_loss(&mut self, count: u64, now: TimestampMs) {
-        self.counters.recently_expired = self.recently_expired(now).saturating_add(count);
-        self.counters.last_expiry = now;
+    /// When a message in transit no longer waits for the answer of the other shard.
+    pub(crate) fn transit_deadline(&self, enqueued: TimestampMs) -> TimestampMs {
+        if self.expires_to_dead_letters() { NEVER } else { self.expiry(enqueued) }
     }
 
-    /// Whether the message at `seq` was dropped, or has outlived the retention at `now`.
-    pub(crate) fn has_expired(&self, seq: u64, enqueued: TimestampMs, now: TimestampMs) -> bool {
-        self.is_dropped(seq) || self.expiry(enqueued) <= now
+    /// When the next visible messages are deleted together because of their age.
+    pub(crate) fn next_expiry(&self) -> Option<TimestampMs> {
+        if self.expires_to_dead_letters() {
+            return None;
+        }
+        Some(self.expiry(self.lanes.oldest()?))
+    }
+
+    /// Whether the message at `seq` was dropped, or has to be deleted at `now` because of its age.
+    pub(crate) fn has_expired(&self, seq: u64, row: &MessageRow, now: TimestampMs) -> bool {
+        self.is_dropped(seq) || self.deletion_time(row) <= now
     }
 
     /// When an acked message can no longer be rewound to.
@@ -113,7 +124,7 @@ impl Queue {
 
     fn set_timers_back(&mut self, now: TimestampMs, set_back_ms: u64, rows: &mut Rows) {
         let set_back = SetBack::new(now, set_back_ms);
-        // The deadline of a message in transit is the end of its retention.
+        // The deadline of a message in transit does not depend on when it left.
         let leases = self.leases.iter().filter(|(_, lease)| !lease.is_in_transit);
         for (delivery, lease) in leases.map(|(it, lease)| (it, *lease)).collect::<Vec<_>>() {
             self.put_lease(delivery, Lease { deadline: set_back.correct(lease.deadline), ..lease });
@@ -162,7 +173,7 @@ impl Queue {
         if !self.is_visible(seq) {
             return WorkOutcome::NotDue;
         }
-        let is_expired = self.expiry(enqueued) <= now;
+        let is_expired = self.expiry(enqueued) <= now && !self.expires_to_dead_letters();
         let lane = lane_of(seq);
         if !is_expired && self.first_visible(lane, 0) != Some(seq) {
             return WorkOutcome::NotDue;
@@ -173,7 +184,7 @@ impl Queue {
             let expired = self.index.count_ready((self.lanes.floor(lane), floor));
             self.lanes.raise_floor(lane, expired, |watermarks| watermarks.expired_below = floor);
             self.retained.raise_floor(lane, floor);
-            self.count_expired(expired, now);
+            self.count_departures(Departure::Expired, expired, now);
             self.record_event(NewEvent::of_queue(now, EventKind::Expired, floor), rows);
         }
         WorkOutcome::Done

@@ -11,6 +11,7 @@ use tercet_machine::{Context, Layout, Rows, TimestampMs};
 
 use crate::limits::MAX_CHECK_INTERVAL_MS;
 use crate::model::attributes::TransactionPolicy;
+use crate::model::departure::Departure;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::MessageId;
 use crate::model::message::{self, MessageRow};
@@ -99,15 +100,15 @@ impl Queue {
         }
         let row = message::read(&keys::half(self.id, id), rows).ok_or(Refusal::DecisionUnknown)?;
 
-        let totals = &mut self.counters.totals;
         if is_commit {
+            let totals = &mut self.counters.totals;
             totals.half_committed = totals.half_committed.saturating_add(1);
             // Append first: `remove_half` releases the message's reservation of its lane, which
             // would remove the lane if it is empty.
             let seq = self.append(&MessageRow { enqueued: context.now, ..row }, rows);
             self.record_event(NewEvent::new(context.now, id, EventKind::Committed, seq), rows);
         } else {
-            totals.half_rolled_back = totals.half_rolled_back.saturating_add(1);
+            self.count_departures(Departure::RolledBack, 1, context.now);
             self.discard(id, rows);
             self.record_event(NewEvent::new(context.now, id, EventKind::RolledBack, 0), rows);
         }

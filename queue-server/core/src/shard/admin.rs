@@ -84,6 +84,11 @@ impl QueueMachine {
         let sets_dead_letter_policy = changes.dead_letter.is_some();
         let metadata = &definition.attributes.metadata;
         let is_metadata_as_expected = metadata.matches(&changes.expected_metadata);
+        let declared_s = changes.retention_s.unwrap_or(definition.attributes.retention_s);
+        if changes.overrides.iter().any(|it| it.could_drop_messages(declared_s)) {
+            return Err(Refusal::OverrideOutOfRange);
+        }
+
         let attributes = definition.attributes.changed(changes).relative_to(context.shard);
         attributes.check()?;
         if sets_dead_letter_policy {

@@ -192,6 +192,18 @@ impl QueueMachine {
         })
     }
 
+    /// The names of the queues and subscriptions whose books do not balance, which would be a bug. Queues
+    /// that a migration has yet to fill are left out.
+    #[must_use]
+    pub fn unbalanced_queues(&self) -> Vec<&str> {
+        let ids = self.names.values().copied().chain(self.subscription_queues());
+        ids.filter(|id| !self.incoming.contains_key(id))
+            .filter_map(|id| self.live_queue(id))
+            .filter(|queue| queue.counters.totals.entered() != queue.accounted_for())
+            .map(|queue| queue.definition.name.as_str())
+            .collect()
+    }
+
     /// Whether a receive would return something. If not, the caller need not propose the receive.
     #[must_use]
     pub fn has_ready(&self, queue: QueueId) -> bool {

@@ -168,7 +168,8 @@ impl QueueMachine {
         queue.counters.held_before =
             if self.row.is_restored { TimestampMs(u64::MAX) } else { self.row.held_before };
         let result = change(queue);
-        if queue.counters.set_back_to.is_some() && queue.count() == 0 {
+        if queue.count() == 0 {
+            queue.counters.has_expired_arrivals = false;
             queue.counters.set_back_to = None;
         }
         if queue.counters.dead_letter_blocked.is_some() && !queue.may_have_dead_letters() {

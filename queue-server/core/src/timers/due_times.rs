@@ -81,7 +81,7 @@ impl Queue {
             (WorkKind::Delays, delays.next_due().filter(|_| delays.correction().is_none())),
             (WorkKind::ParkedDeadLetters, self.next_parked_dead_letter()),
             (WorkKind::DeadLettersByAge, self.next_dead_letter_by_age()),
-            (WorkKind::Expire, self.lanes.oldest().map(|oldest| self.expiry(oldest))),
+            (WorkKind::Expire, self.next_expiry()),
             (
                 WorkKind::ExpireRetained,
                 self.retained.oldest().map(|oldest| self.rewind_end(oldest)),

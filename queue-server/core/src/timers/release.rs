@@ -56,7 +56,7 @@ impl QueueMachine {
     }
 
     /// The visible messages that are at least `age_ms` old, and whether all lanes were counted.
-    fn count_older(
+    pub(crate) fn count_older(
         &self,
         rows: &dyn RowSource,
         queue: &Queue,

@@ -13,6 +13,7 @@ use crate::commands::due_work::DueWork;
 use crate::limits::{DOUBTFUL_TRANSIT_MS, MAX_TICK_ITEMS};
 use crate::model::address::BlockedReason;
 use crate::model::attempts::DeliveryAttempts;
+use crate::model::departure::Departure;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, QueueId};
 use crate::model::message::MessageRow;
@@ -92,7 +93,7 @@ impl QueueMachine {
                 .unwrap_or(outcome)
             }
             (DueWork::Wake { queue, seq }, Some(row)) => {
-                let outcome = self.change_live(queue, |it| it.wake(seq, row.enqueued, now, rows));
+                let outcome = self.change_live(queue, |it| it.wake(seq, &row, now, rows));
                 if blocked.contains(&queue) {
                     return outcome;
                 }
@@ -128,6 +129,9 @@ impl QueueMachine {
             }
             (DueWork::Migrate { queue, batch }, _) => {
                 self.send_migration_batch(context, queue, batch, rows)
+            }
+            (DueWork::MissingBody { queue, seq }, _) => {
+                self.change_live(queue, |it| it.drop_without_body(seq, now, rows))
             }
             (DueWork::EndSubscription { queue }, _) => self.end_subscription(now, queue, rows),
             (DueWork::Expire { queue, seq }, Some(row)) => {
@@ -230,18 +234,18 @@ impl Queue {
         let lease = self.leases.get(delivery).filter(|it| it.seq == seq && it.deadline <= now);
         let Some(&lease) = lease else { return WorkOutcome::NotDue };
         let expiry = self.expiry(row.enqueued);
-        let has_expired = self.has_expired(seq, row.enqueued, now);
         if lease.is_in_transit {
-            if has_expired {
+            let deadline = self.transit_deadline(row.enqueued);
+            if self.is_dropped(seq) || deadline <= now {
                 self.count_dropped(seq, now, rows);
                 self.erase_leased(delivery, rows);
             } else if lease.length_ms == DOUBTFUL_TRANSIT_MS {
                 // No answer has come after a recovery, and the body is not here.
-                self.counters.totals.given_up = self.counters.totals.given_up.saturating_add(1);
+                self.count_departures(Departure::Lost, 1, now);
                 self.erase_leased(delivery, rows);
             } else {
                 // The retention was extended while the message was in transit.
-                self.put_lease(delivery, Lease { deadline: expiry, ..lease });
+                self.put_lease(delivery, Lease { deadline, ..lease });
             }
             return WorkOutcome::Done;
         }
@@ -255,14 +259,14 @@ impl Queue {
             self.record_push_failure(now);
             (backoff_ms > 0).then(|| Parking::until(now.plus(backoff_ms).min(expiry)))
         };
-        self.put_back(seq, attempts, parking, row.enqueued, now, rows)
+        self.put_back(seq, attempts, parking, row, now, rows)
     }
 
     /// Ends the wait of a parked message if its time has come.
     fn wake(
         &mut self,
         seq: u64,
-        enqueued: TimestampMs,
+        row: &MessageRow,
         now: TimestampMs,
         rows: &mut Rows,
     ) -> WorkOutcome {
@@ -272,9 +276,9 @@ impl Queue {
         let attempts = self.attempts.get(seq);
         self.unpark(seq, rows);
         let is_dead_letter =
-            self.has_exhausted_attempts(&attempts) || self.is_too_old(enqueued, now);
+            self.has_exhausted_attempts(&attempts) || self.is_too_old(row.enqueued, now);
         let parking = is_dead_letter.then_some(Parking::dead_letter(now));
-        self.put_back(seq, attempts, parking, enqueued, now, rows)
+        self.put_back(seq, attempts, parking, row, now, rows)
     }
 
     /// Parks a message that is neither ready, leased nor parked, or else makes it visible. It is
@@ -284,16 +288,16 @@ impl Queue {
         seq: u64,
         attempts: DeliveryAttempts,
         parking: Option<Parking>,
-        enqueued: TimestampMs,
+        row: &MessageRow,
         now: TimestampMs,
         rows: &mut Rows,
     ) -> WorkOutcome {
-        if self.has_expired(seq, enqueued, now) {
+        if self.has_expired(seq, row, now) {
             self.drop_message(seq, now, rows);
         } else if let Some(parking) = parking {
             self.park(seq, attempts, parking, now, rows);
         } else {
-            self.make_visible(seq, attempts, Some(enqueued), now, rows);
+            self.make_visible(seq, attempts, Some(row.enqueued), now, rows);
             return WorkOutcome::Readied(self.id);
         }
         WorkOutcome::Done

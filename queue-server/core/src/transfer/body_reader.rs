@@ -14,7 +14,7 @@ pub(crate) enum BodyForTick<T> {
     Found(T),
     /// The tick has reached its byte limit. A later tick takes the message.
     TickFull,
-    /// The body is missing, which should not happen. The message is skipped, because an error here
+    /// The body is missing, as after a recovery from a damaged replica. That is no error, because one
     /// would stop all ticks.
     Missing,
 }

@@ -1,5 +1,6 @@
 //! Dead letters: a message that could not be consumed, or that is too old, moves to the queue of
-//! its dead-letter policy.
+//! its dead-letter policy. The end of the retention makes a message a dead letter once between two redrives, so
+//! that queues which are each other's dead-letter queues do not keep it for ever.
 //!
 //! If that queue does not accept it, the message stays in its source queue: a visible message stays
 //! visible, and any other is parked. The dead letters of a queue are then *blocked*. They have one
@@ -13,6 +14,7 @@ use crate::limits::{DEAD_LETTER_RETRY_MS, MIN_DEAD_LETTER_RETRY_MS};
 use crate::model::address::BlockedReason;
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::attributes::DeadLetterCount;
+use crate::model::departure::Departure;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{MessageId, QueueId};
 use crate::model::message::{MessageRow, Origin};
@@ -35,15 +37,19 @@ impl QueueMachine {
         let now = context.now;
         let Some(queue) = self.live_queue(id) else { return WorkOutcome::NotDue };
         let attempts = queue.attempts.get(seq);
-        let is_too_old = queue.is_too_old(row.enqueued, now);
-        if queue.waiting.parked.get(seq).is_some_and(|parking| parking.is_dead_letter) {
-            if !queue.still_moves(seq, row.enqueued, now) {
-                let outcome = self.change_queue(id, |it| it.keep_dead_letter(seq, &row, now, rows));
-                return outcome.unwrap_or(WorkOutcome::NotDue);
-            }
-        } else if !(is_too_old && queue.is_visible(seq)) {
+        let moves = if queue.waiting.parked.get(seq).is_some_and(|parking| parking.is_dead_letter) {
+            queue.still_moves(seq, &row, now)
+        } else if queue.is_visible(seq) && queue.is_too_old(row.enqueued, now) {
+            // After an outage a message may be past both the age of its policy and the retention.
+            queue.definition.attributes.dead_letter_age_ms().is_some() || !row.has_expired_before()
+        } else {
             return WorkOutcome::NotDue;
+        };
+        if !moves {
+            let outcome = self.change_queue(id, |it| it.end_dead_letter(seq, &row, now, rows));
+            return outcome.unwrap_or(WorkOutcome::NotDue);
         }
+
         let policy = queue.definition.attributes.dead_letter.clone();
         let Some(policy) = policy.filter(|_| queue.counters.dead_letter_retry_at <= now) else {
             return WorkOutcome::NotDue;
@@ -87,7 +93,7 @@ impl QueueMachine {
         let mut items = Vec::new();
         let mut moving = Vec::new();
         for (seq, row) in seqs.iter().zip(self.messages(bodies.rows(), queue.id, &seqs)?) {
-            if row.is_some_and(|row| queue.still_moves(*seq, row.enqueued, now)) {
+            if row.is_some_and(|row| queue.still_moves(*seq, &row, now)) {
                 moving.push(*seq);
             } else {
                 items.push(DueWork::DeadLetter { queue: queue.id, seq: *seq, body: None });
@@ -120,7 +126,7 @@ impl QueueMachine {
                     items.push(DueWork::DeadLetter { queue: queue.id, seq, body });
                 }
                 BodyForTick::TickFull => break,
-                BodyForTick::Missing => {}
+                BodyForTick::Missing => items.push(DueWork::MissingBody { queue: queue.id, seq }),
             }
         }
         Ok(items)
@@ -146,20 +152,22 @@ impl Queue {
             reason,
             redriven: row.origin.as_ref().map_or(0, |origin| origin.redriven),
             is_redriven: false,
+            has_expired_before: reason == Some(DeadLetterCount::Expired)
+                || row.has_expired_before(),
         }
     }
 
     /// Whether a parked dead letter still has to move to a dead-letter queue.
-    fn still_moves(&self, seq: u64, enqueued: TimestampMs, now: TimestampMs) -> bool {
+    fn still_moves(&self, seq: u64, row: &MessageRow, now: TimestampMs) -> bool {
         self.definition.attributes.dead_letter.is_some()
-            && !self.has_expired(seq, enqueued, now)
+            && !self.has_expired(seq, row, now)
             && (self.has_exhausted_attempts(&self.attempts.get(seq))
-                || self.is_too_old(enqueued, now))
+                || self.is_too_old(row.enqueued, now))
     }
 
     /// Ends the wait of a dead letter that has nowhere to go: it has expired, or the policy has
     /// changed, or its subscription has no dead-letter queue.
-    fn keep_dead_letter(
+    fn end_dead_letter(
         &mut self,
         seq: u64,
         row: &MessageRow,
@@ -167,17 +175,33 @@ impl Queue {
         rows: &mut Rows,
     ) -> WorkOutcome {
         let attempts = self.take_unleased(seq, rows);
-        if self.has_expired(seq, row.enqueued, now) {
+        if self.has_expired(seq, row, now) {
             self.drop_message(seq, now, rows);
         } else if self.has_exhausted_attempts(&attempts) {
             self.erase(seq, rows);
-            self.counters.totals.given_up = self.counters.totals.given_up.saturating_add(1);
-            self.note_loss(1, now);
+            self.count_departures(Departure::GivenUp, 1, now);
         } else {
             self.make_visible(seq, attempts, Some(row.enqueued), now, rows);
             return WorkOutcome::Readied(self.id);
         }
         WorkOutcome::Done
+    }
+
+    /// See [`DueWork::MissingBody`].
+    pub(crate) fn drop_without_body(
+        &mut self,
+        seq: u64,
+        now: TimestampMs,
+        rows: &mut Rows,
+    ) -> WorkOutcome {
+        if !self.is_unleased(seq) {
+            return WorkOutcome::NotDue;
+        }
+
+        self.take_unleased(seq, rows);
+        self.erase(seq, rows);
+        self.count_departures(Departure::Lost, 1, now);
+        WorkOutcome::Readied(self.id)
     }
 
     /// Sets when dead letters are tried again. A dead-letter queue that is being consumed accepts a

@@ -125,7 +125,7 @@ impl QueueMachine {
             // `next_forward` is over once the first message blocks the only group.
             let may_follow = !records.is_empty()
                 && queue.has_transit_capacity(queue.counters.failing.is_some())
-                && !queue.has_expired(seq, row.enqueued, context.now);
+                && !queue.has_expired(seq, &row, context.now);
             if !may_follow && !queue.can_forward(seq, &row, context.now) {
                 break;
             }
@@ -250,7 +250,7 @@ impl Queue {
     fn can_forward(&self, seq: u64, row: &MessageRow, now: TimestampMs) -> bool {
         self.next_forward().is_some_and(|due| due <= now)
             && self.is_visible(seq)
-            && !self.has_expired(seq, row.enqueued, now)
+            && !self.has_expired(seq, row, now)
     }
 
     /// Whether no earlier message of the same message group is still in this queue.

@@ -21,7 +21,9 @@ use crate::model::attempts::DeliveryAttempts;
 use crate::model::ids::{DeliveryNumber, QueueId};
 use crate::model::message::{MessageRow, Origin};
 use crate::model::pattern::matches_pattern;
-use crate::model::redrive::{EarlierRedrives, RedriveJob, RedriveOptions, RedriveState};
+use crate::model::redrive::{
+    EarlierRedrives, RedriveFilter, RedriveJob, RedriveOptions, RedriveState,
+};
 use crate::model::refusal::Refusal;
 use crate::model::reply::Reply;
 use crate::model::work_outcome::WorkOutcome;
@@ -42,6 +44,16 @@ enum CandidateOutcome {
     Wait(Option<BlockedReason>),
     /// The target of this message is missing or full. The job continues with the next message.
     Blocked(BlockedReason),
+}
+
+/// The messages of a queue that a job with this filter cannot look at.
+fn count_invisible(queue: &Queue, filter: &RedriveFilter) -> u64 {
+    let mut invisible = queue.count();
+    invisible.decrease(queue.lanes.visible());
+    if filter.includes_parked() {
+        invisible.decrease(queue.waiting.parked.len());
+    }
+    invisible
 }
 
 impl RedriveJob {
@@ -74,6 +86,23 @@ impl RedriveJob {
             queue.is_unleased(seq)
         } else {
             queue.is_visible(seq)
+        }
+    }
+
+    /// Counts the messages that were there at the start, and still are although the job may have meant them.
+    fn count_left_behind(&mut self, queue: &Queue) {
+        if self.remaining_moves() == 0 || self.options.is_dry_run {
+            return;
+        }
+
+        // Newer messages may have left already, so this is a lower bound.
+        let newer = queue.counters.totals.entered().saturating_sub(self.entered_at_start);
+        let left = queue.count().saturating_sub(newer);
+        let invisible = count_invisible(queue, &self.options.filter);
+
+        self.left_invisible = left.max(self.invisible_at_start).min(invisible);
+        if self.options.filter == RedriveFilter::default() {
+            self.left_visible = left.saturating_sub(invisible);
         }
     }
 
@@ -219,7 +248,11 @@ impl QueueMachine {
         let first_delivery = DeliveryNumber::from_count(id, queue.counters.next_delivery)
             .unwrap_or(DeliveryNumber(u64::MAX));
         let visible = queue.lanes.visible();
-        let job = RedriveJob::new(options, context.shard, first_delivery, visible, context.now);
+        let job = RedriveJob {
+            entered_at_start: queue.counters.totals.entered(),
+            invisible_at_start: count_invisible(queue, &options.filter),
+            ..RedriveJob::new(options, context.shard, first_delivery, visible, context.now)
+        };
         let earlier = self.redrives_of(id).take(REDRIVES_KEPT.saturating_sub(1));
         let earlier = EarlierRedrives(earlier.cloned().collect());
         if !earlier.0.is_empty() {
@@ -372,6 +405,9 @@ impl QueueMachine {
             && (job.remaining_moves() == 0 || job.blocked_messages == 0)
         {
             job.state = RedriveState::Done;
+            if let Some(queue) = self.live_queue(id) {
+                job.count_left_behind(queue);
+            }
         } else if is_scan_over {
             // Some messages were blocked or are still in transit, so scan the queue again.
             job.restart_scan();

@@ -21,6 +21,7 @@ use tercet_machine::{Context, Destination, Layout, OutboxStream, Rows, ShardId, 
 use crate::commands::outbox_record::{OutboxRecord, TransferCause, TransferSource};
 use crate::limits::{MAX_ACCEPTED_PER_RECORD, max_in_transit};
 use crate::model::address::BlockedReason;
+use crate::model::departure::Departure;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::model::message::{MessageRow, keep_body};
@@ -142,7 +143,7 @@ impl Queue {
             self.lanes.start_lease(seq);
             (delivery, attempts)
         };
-        let deadline = self.expiry(enqueued);
+        let deadline = self.transit_deadline(enqueued);
         self.start_lease(
             delivery,
             Lease { seq, deadline, attempts, length_ms: to.0, is_in_transit: true },
@@ -220,20 +221,19 @@ impl Queue {
         target: QueueId,
         rows: &mut Rows,
     ) {
-        let totals = &mut self.counters.totals;
         match cause {
             TransferCause::DeadLetter(reason) => {
-                totals.dead_lettered = totals.dead_lettered.saturating_add(1);
+                self.count_departures(Departure::DeadLettered, 1, now);
                 self.counters.dead_letter_blocked = None;
                 let event = NewEvent::new(now, id, EventKind::DeadLettered, reason as u64);
                 self.record_event(event.with_other(target), rows);
             }
             TransferCause::Forward => {
-                totals.forwarded = totals.forwarded.saturating_add(1);
+                self.count_departures(Departure::Forwarded, 1, now);
                 self.counters.failing = None;
             }
             TransferCause::Redrive | TransferCause::Move { .. } => {
-                totals.redriven = totals.redriven.saturating_add(1);
+                self.count_departures(Departure::Redriven, 1, now);
                 let kind = if cause == TransferCause::Redrive {
                     EventKind::Redriven
                 } else {

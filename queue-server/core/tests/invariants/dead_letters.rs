@@ -158,6 +158,7 @@ fn dead_letter_keeps_id_and_body_and_names_its_origin() {
         reason,
         redriven: 0,
         is_redriven: false,
+        has_expired_before: false,
     };
     assert_eq!(row.origin, Some(origin));
     assert_eq!(test.ack(dead, &[delivery.receipt]), [None]);

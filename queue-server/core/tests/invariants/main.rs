@@ -13,6 +13,7 @@ mod dead_letters;
 mod dedup;
 mod delays;
 mod delivery_limits;
+mod departures;
 mod fifo_topics;
 mod golden;
 mod golden_controls;

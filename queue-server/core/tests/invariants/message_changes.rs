@@ -97,7 +97,7 @@ fn deleted_message_leaves_nothing() {
         let (mut test, queue, id) = one_message(state);
         let delete = prepare(&test, queue, id, &MessageAction::Delete).expect("it is found");
         assert_eq!(test.run(&delete), Reply::Done);
-        assert_eq!((test.status(queue).totals.purged, test.leftover_rows()), (1, 0), "{state:?}");
+        assert_eq!((test.status(queue).totals.deleted, test.leftover_rows()), (1, 0), "{state:?}");
         assert_eq!(test.run(&delete), Reply::Refused(Refusal::MessageMissing));
         assert_eq!(prepare(&test, queue, id, &MessageAction::Delete), None);
     }

@@ -400,7 +400,12 @@ impl Simulation {
         for (at, queue) in [self.owner().expect("the migration ends"), (1, self.side)] {
             let (messages, totals) =
                 (all_messages(&self.shards[at], queue), self.shards[at].status(queue).totals);
-            let left = totals.acked + totals.purged + totals.dead_lettered + totals.redriven;
+            let left = totals.acked
+                + totals.purged
+                + totals.deleted
+                + totals.replaced
+                + totals.dead_lettered
+                + totals.redriven;
             assert_eq!(totals.sent + totals.arrived, left + messages.len() as u64, "{totals:?}");
             assert!(
                 messages.iter().all(|view| stored.insert(view.message.id)),

@@ -133,7 +133,7 @@ fn a_transfer_whose_answer_is_lost_ends_and_the_gap_is_counted() {
     assert_eq!(local.counts(queue), (0, 0, 1));
     local.advance_ms(DOUBTFUL_TRANSIT_MS.into());
     local.tick();
-    assert_eq!((local.counts(queue), local.status(queue).totals.given_up), ((0, 0, 0), 1));
+    assert_eq!((local.counts(queue), local.status(queue).totals.lost), ((0, 0, 0), 1));
 
     local.send(queue, &[("next", 0)]);
     fail_one(&mut local, queue);
@@ -216,7 +216,7 @@ fn a_transfer_to_a_slow_shard_survives_the_recovery_of_a_third_one() {
     let mut remote = TestShard::with_id(REMOTE);
     deliver_outbox(&mut local, &mut remote);
     deliver_outbox(&mut remote, &mut local);
-    assert_eq!((local.status(queue).totals.given_up, local.store.bodies().count()), (0, 1));
+    assert_eq!((local.status(queue).totals.lost, local.store.bodies().count()), (0, 1));
 }
 
 #[test]

@@ -506,7 +506,7 @@ fn all_messages_of_a_tenant_are_moved_or_deleted_also_those_in_backoff() {
             assert_eq!((state, scanned, matched, moved), (RedriveState::Done, 200, 100, expected));
             assert_eq!(test.counts(queue), if is_dry_run { (199, 0, 1) } else { (100, 0, 0) });
             assert_eq!(test.counts(aside).0, if deletes { 0 } else { 100 });
-            assert_eq!(test.status(queue).totals.purged, if deletes { expected } else { 0 });
+            assert_eq!(test.status(queue).totals.deleted, if deletes { expected } else { 0 });
         }
     }
 }

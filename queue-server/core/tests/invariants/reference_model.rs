@@ -267,7 +267,7 @@ impl Queue {
         self.attributes.dead_letter.as_ref().is_some_and(|policy| match policy.count {
             DeadLetterCount::Received => attempts.received >= policy.limit,
             DeadLetterCount::Failed => attempts.failed >= policy.limit,
-            DeadLetterCount::Age => false,
+            DeadLetterCount::Age | DeadLetterCount::Expired => false,
         })
     }
 
@@ -732,7 +732,7 @@ impl Model {
             (message.seq, message.state, message.enqueued) = (seq, State::Visible, now);
             EventKind::Committed
         } else {
-            queue.totals.half_rolled_back += 1;
+            queue.totals.rolled_back += 1;
             queue.remove(found);
             EventKind::RolledBack
         };

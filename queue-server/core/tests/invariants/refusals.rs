@@ -221,6 +221,7 @@ fn send_is_refused_at_the_limits_of_large_queues() {
     };
     // Delayed messages have no limit but that of all messages.
     test.insert_rows(span(attributes.max_messages - 1));
+    count_as_sent(&mut test, queue, attributes.max_messages - 1);
     assert_refused(
         &mut test,
         &Command::Send { queue, messages: vec![message("x", 1); 2] },
@@ -340,6 +341,7 @@ fn half_message_refusals_are_checked_in_order() {
         (key, with_number(&with_number(&[], &[1], &|_| u64::MAX), &[2], &|_| u64::MAX))
     };
     test.insert_rows((0..MAX_HALF_MESSAGES_PER_QUEUE).map(check_row));
+    count_as_sent(&mut test, transactional_queue, MAX_HALF_MESSAGES_PER_QUEUE);
     let send = |queue, messages| Command::Send { queue, messages };
     let confirm =
         |queue, count| Command::Confirm { queue, ids: vec![MessageId(1); count], is_commit: true };
@@ -379,4 +381,10 @@ fn rewind_refusals_are_checked_in_order() {
     test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes });
     assert_refused(&mut test, &rewind(queue, vec![1]), Refusal::RewindPositionChanged);
     assert_eq!(test.run(&rewind(queue, vec![])), Reply::Rewound { messages: 0 });
+}
+
+/// Books messages whose rows a test has inserted.
+fn count_as_sent(test: &mut TestShard, queue: QueueId, count: u64) {
+    let counters = [&[0x12][..], &queue.0.to_be_bytes()].concat();
+    test.change_number(&counters, &[1, 7, 1], |sent| sent + count);
 }

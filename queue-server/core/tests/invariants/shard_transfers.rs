@@ -76,7 +76,7 @@ fn in_transit(test: &TestShard) -> u64 {
 }
 
 /// Delivers records in both directions until none are left.
-fn deliver_all_records(local: &mut TestShard, remote: &mut TestShard) {
+pub(crate) fn deliver_all_records(local: &mut TestShard, remote: &mut TestShard) {
     while !(waiting_streams(local, remote.shard).is_empty()
         && waiting_streams(remote, local.shard).is_empty())
     {

@@ -116,6 +116,7 @@ impl TestShard {
     pub(crate) fn check_reload(&self) {
         let rebuilt = self.store.host::<QueueMachine>(self.shard).expect("rows are valid");
         assert_eq!(rebuilt.machine(), self.machine(), "the state must be a function of the rows");
+        assert_eq!(self.machine().unbalanced_queues(), [""; 0], "the books must balance");
     }
 
     /// Writes rows directly, to set up a state that would take very many commands, and reloads the

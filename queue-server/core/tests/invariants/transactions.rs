@@ -75,7 +75,7 @@ fn half_message_is_visible_after_its_commit() {
     test.ack(queue, &receipts);
     assert_eq!(test.store.bodies().count(), 0, "a rolled back message is gone");
     let totals = test.status(queue).totals;
-    assert_eq!((totals.half_sent, totals.half_committed, totals.half_rolled_back), (3, 2, 1));
+    assert_eq!((totals.half_sent, totals.half_committed, totals.rolled_back), (3, 2, 1));
 }
 
 #[test]

@@ -58,11 +58,12 @@ fn blocked_dead_letters_are_retried_with_one_item() {
 }
 
 #[test]
-fn blocked_dead_letters_expire() {
+fn with_the_rule_of_sqs_blocked_dead_letters_expire() {
     let mut test = TestShard::new();
     test.create("dead", Attributes::default());
     let attributes = with_dead_letter_queue("dead", DeadLetterCount::Failed, 1);
-    let queue = test.create("orders", Attributes { retention_s: 60, ..attributes });
+    let queue =
+        test.create("orders", Attributes { retention_s: 60, drop_expired: true, ..attributes });
     test.run(&Command::DeleteQueue { name: "dead".to_owned() });
     fail(&mut test, queue, 10, 0);
     test.tick();

@@ -164,6 +164,10 @@ impl CmqHttp {
             }
         };
         let permit = self.charge(&caller, body_bytes)?;
+        caller
+            .count_or_delay_call(class != CallClass::Other)
+            .await
+            .map_err(|_| codes::THROTTLED)?;
 
         let (reply, replied) = oneshot::channel();
         let (_connection, client) = DisconnectSignal::new();
@@ -184,9 +188,8 @@ impl CmqHttp {
         self.cmq.service.node().replica().clock()
     }
 
-    /// Counts a call against the rate limit and the request budget of its key pair.
+    /// Counts a call against the request budget of its key pair.
     fn charge(&self, caller: &Caller, body_bytes: usize) -> CmqResult<BudgetPermit> {
-        caller.count_call().map_err(|_| codes::THROTTLED)?;
         let permit = self.budgets.requests(caller).hold(body_bytes);
         permit.ok_or_else(|| codes::THROTTLED.because(REQUEST_BUDGET_EXHAUSTED))
     }

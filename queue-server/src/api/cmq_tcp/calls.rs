@@ -93,7 +93,8 @@ impl ClientCalls {
         kind: NameKind,
         name: &str,
     ) -> CmqResult<String> {
-        self.caller.count_call().map_err(|_| codes::THROTTLED)?;
+        let counted = self.caller.count_or_delay_call(permission == Permission::Receive).await;
+        counted.map_err(|_| codes::THROTTLED)?;
         let name = self.cmq.exact_name(kind, name).await?;
         let authorized = self
             .caller

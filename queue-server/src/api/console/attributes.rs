@@ -102,7 +102,8 @@ fn form_field(attribute: &Attribute) -> Value {
         "name": attribute.json_name,
         "label": attribute.label,
         "kind": kind,
-        "controls_delivery": attribute.is_tag,
+        "controls_delivery": attribute.is_tag && attribute.can_be_overridden(),
+        "override_name": attribute.name,
     })
 }
 

@@ -79,6 +79,7 @@ fn origin(origin: &Origin) -> Value {
         DeadLetterCount::Received => "received too often",
         DeadLetterCount::Failed => "failed too often",
         DeadLetterCount::Age => "too old",
+        DeadLetterCount::Expired => "expired",
         DeadLetterCount::Unspecified => "moved by an operator",
     };
     json!({
@@ -236,6 +237,7 @@ pub(super) fn redrive(job: &GetRedriveReply) -> Value {
         "scanned": job.scanned,
         "matched": job.matched,
         "moved": job.moved,
+        "left_behind": job.left_behind(),
         "blocked": job.blocked,
         "started_ms": job.started_ms,
     })

@@ -8,7 +8,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tercet_proto::queue::v1::{
     CreateQueueRequest, DeleteQueueRequest, GetQueueRequest, GetRedriveRequest,
-    ListDeadLetterSourcesRequest, Override, PurgeQueueRequest, SetQueueAttributesRequest,
+    ListDeadLetterSourcesRequest, Override, PurgeQueueRequest, QueueAttributes,
+    SetQueueAttributesRequest,
 };
 use tercet_queue_directory::Permission;
 
@@ -17,7 +18,7 @@ use super::cluster::{self, now_ms};
 use super::convert;
 use super::error::ConsoleError;
 use super::limits::MAX_ROWS;
-use super::request::{Authenticated, JsonResult};
+use super::request::{Authenticated, ConsoleRequest, JsonResult};
 
 #[derive(Deserialize)]
 pub(super) struct SearchForm {
@@ -73,6 +74,8 @@ pub(super) async fn show(
         fields.insert("dead_letter_sources".to_owned(), json!(sources));
         fields.insert("may_manage".to_owned(), json!(may_manage));
         fields.insert("may_operate".to_owned(), json!(may_operate));
+        let warning = reply.attributes.as_ref().and_then(QueueAttributes::retention_warning);
+        fields.insert("retention_warning".to_owned(), json!(warning));
         fields.insert("redrive".to_owned(), convert::redrive(&redrive));
     }
     Ok(Json(details))
@@ -83,11 +86,13 @@ pub(super) struct SettingsForm {
     queue: String,
     #[serde(default)]
     attributes: AttributesForm,
+    /// See [`change_if_confirmed`].
+    confirmation: Option<String>,
 }
 
 pub(super) async fn create(
     Extension(console): Authenticated,
-    Json(SettingsForm { queue, attributes }): Json<SettingsForm>,
+    Json(SettingsForm { queue, attributes, .. }): Json<SettingsForm>,
 ) -> JsonResult {
     let attributes = Some(attributes.parse()?);
     console.call(CreateQueueRequest { queue, attributes, ..CreateQueueRequest::default() }).await?;
@@ -96,12 +101,31 @@ pub(super) async fn create(
 
 pub(super) async fn update(
     Extension(console): Authenticated,
-    Json(SettingsForm { queue, attributes }): Json<SettingsForm>,
+    Json(SettingsForm { queue, attributes, confirmation }): Json<SettingsForm>,
 ) -> JsonResult {
     let attributes = Some(attributes.parse()?);
     let call =
         SetQueueAttributesRequest { queue, attributes, ..SetQueueAttributesRequest::default() };
-    console.call(call).await?;
+    change_if_confirmed(&console, call, confirmation).await
+}
+
+/// Makes a change. If it would delete messages, the operator must have typed the queue's name. Without that
+/// the reply only says what it `would_delete`.
+async fn change_if_confirmed(
+    console: &ConsoleRequest,
+    change: SetQueueAttributesRequest,
+    confirmation: Option<String>,
+) -> JsonResult {
+    let preview =
+        console.call(SetQueueAttributesRequest { dry_run: true, ..change.clone() }).await?;
+    if !preview.would_delete.is_empty() {
+        let Some(confirmation) = confirmation else {
+            return Ok(Json(json!({"would_delete": preview.would_delete})));
+        };
+        ConfirmedForm { queue: change.queue.clone(), confirmation }.confirmed_queue()?;
+    }
+
+    console.call(change).await?;
     Ok(Json(json!({})))
 }
 
@@ -128,15 +152,17 @@ pub(super) struct OverrideForm {
     queue: String,
     tenant: String,
     name: String,
+    /// See [`change_if_confirmed`].
+    confirmation: Option<String>,
 }
 
 pub(super) async fn remove_override(
     Extension(console): Authenticated,
-    Json(OverrideForm { queue, tenant, name }): Json<OverrideForm>,
+    Json(OverrideForm { queue, tenant, name, confirmation }): Json<OverrideForm>,
 ) -> JsonResult {
     let overrides = vec![Override { tenant, name, ..Override::default() }];
-    console.call(SetQueueAttributesRequest { queue, overrides, ..Default::default() }).await?;
-    Ok(Json(json!({})))
+    let call = SetQueueAttributesRequest { queue, overrides, ..Default::default() };
+    change_if_confirmed(&console, call, confirmation).await
 }
 
 /// The form of a purge or a deletion. Both destroy messages, so the operator must confirm them.

@@ -16,7 +16,7 @@ use tercet_net::{
     BodyError, Budget, BudgetPermit, CertName, MessageLimits, PeerInfo, RequestMessages, Schema,
     SharedBudget, holding, is_loopback,
 };
-use tercet_proto::credentials::Credentials;
+use tercet_proto::credentials::{Credentials, ROLE_PREFIX};
 use tercet_proto::limits::MAX_WIRE_BYTES;
 use tercet_proto::{outcome, traces};
 use tonic::{Request, Status};
@@ -31,6 +31,7 @@ use crate::api::limits::{
     GRPC_STREAM_WINDOW_BYTES, MAX_GRPC_ANONYMOUS_BYTES_PER_CONNECTION,
     MAX_GRPC_ANONYMOUS_REQUEST_BYTES,
 };
+use crate::oidc::{Federation, TokenSessions};
 use crate::service::{Caller, KeyRing, Origin, ServiceError, ServiceRefusal, ServiceResult};
 
 /// The only service that needs no key pair. It reveals nothing about queues, keys or nodes.
@@ -55,6 +56,7 @@ pub(crate) struct CallAuthentication {
     is_keyless: bool,
     accepts_operator_certificates: bool,
     budgets: ApiBudgets,
+    token_sessions: Option<TokenSessions>,
     /// Health checks, by connection. So a probe is answered whatever others do.
     health_checks: SharedBudget,
 }
@@ -64,12 +66,27 @@ impl CallAuthentication {
     pub(crate) fn new(keys: Arc<KeyRing>, is_keyless: bool) -> Self {
         let health_checks = SharedBudget::new(usize::MAX, MAX_GRPC_ANONYMOUS_BYTES_PER_CONNECTION);
         let budgets = ApiBudgets::new();
-        Self { keys, is_keyless, accepts_operator_certificates: false, budgets, health_checks }
+        Self {
+            keys,
+            is_keyless,
+            accepts_operator_certificates: false,
+            budgets,
+            token_sessions: None,
+            health_checks,
+        }
     }
 
     /// See `--operator-certificates`.
     pub(crate) fn with_operator_certificates(self, accepts_operator_certificates: bool) -> Self {
         Self { accepts_operator_certificates, ..self }
+    }
+
+    /// Accepts the tokens of these issuers for roles. A test server that accepts any key needs none.
+    pub(crate) fn with_federation(mut self, federation: Arc<Federation>) -> Self {
+        if !self.keys.accepts_any_key() {
+            self.token_sessions = Some(TokenSessions::new(federation));
+        }
+        self
     }
 
     /// The caller, if its certificate alone allows the method at `path`. A key pair takes precedence, so
@@ -87,8 +104,8 @@ impl CallAuthentication {
     }
 
     /// Identifies the caller. Refuses, in this order: `KeyNeeded`, `CredentialsMalformed`,
-    /// `KeyWrong`. Errors: `RateLimited`.
-    fn caller(&self, headers: &HeaderMap, peer: &PeerInfo) -> ServiceResult<Caller> {
+    /// `KeyWrong`.
+    async fn caller(&self, headers: &HeaderMap, peer: &PeerInfo) -> ServiceResult<Caller> {
         let origin = origin_of(headers, peer);
         let header = headers.get(AUTHORIZATION);
         let credentials = header.and_then(|header| Credentials::from_header(header.to_str().ok()?));
@@ -96,16 +113,34 @@ impl CallAuthentication {
             (None, _) if self.is_keyless => Ok(Caller::keyless(&peer.caller_name(), origin)),
             (None, _) => Err(ServiceRefusal::KeyNeeded.into()),
             (_, None) => Err(ServiceRefusal::CredentialsMalformed.into()),
-            (_, Some(given)) => {
-                self.keys.authenticate_secret(origin, given).map_err(ServiceError::from)
-            }
+            (_, Some(given)) => match &self.token_sessions {
+                // The exchange logs its failures itself.
+                Some(sessions) if given.id().starts_with(ROLE_PREFIX) => {
+                    Ok(sessions.authenticate(origin, given).boxed().await?)
+                }
+                _ => self.keys.authenticate_secret(origin, given).map_err(ServiceError::from),
+            },
         };
         if let Err(ServiceError::Refused { text, .. }) = &caller {
             self.keys.log_failure(origin, credentials.as_ref().map_or("", Credentials::id), text);
         }
-        // Calls with a wrong secret do not count against the key pair.
-        caller.and_then(|caller| caller.count_call().map(|()| caller))
+        caller
     }
+}
+
+fn is_needed_by_consumers(path: &str) -> bool {
+    let method = path.rsplit('/').next().unwrap_or_default();
+    matches!(
+        method,
+        "Receive"
+            | "Consume"
+            | "Ack"
+            | "Extend"
+            | "Release"
+            | "Exchange"
+            | "Locate"
+            | "OpenSession"
+    )
 }
 
 fn origin_of(headers: &HeaderMap, peer: &PeerInfo) -> Origin {
@@ -213,8 +248,9 @@ async fn serve(
     };
     let caller = match caller {
         Some(caller) => caller,
-        None => authentication.caller(request.headers(), &peer)?,
+        None => authentication.caller(request.headers(), &peer).await?,
     };
+    caller.count_or_delay_call(is_needed_by_consumers(uri.path())).await?;
     peer.protection.for_client(caller.name());
 
     let budget = authentication.budgets.requests(&caller);
@@ -296,8 +332,8 @@ mod tests {
         assert!(call_failure(&router, "AKIDfull", RECEIVE).await.is_none());
     }
 
-    #[test]
-    fn a_call_needs_a_valid_key_pair_unless_the_cluster_is_keyless() {
+    #[tokio::test]
+    async fn a_call_needs_a_valid_key_pair_unless_the_cluster_is_keyless() {
         use ServiceRefusal::{CredentialsMalformed, KeyNeeded, KeyWrong};
         let headers = |line: &str| {
             let line = line.parse().expect("it is a header");
@@ -315,7 +351,8 @@ mod tests {
             for (is_keyless, expected) in [(false, expected), (true, in_keyless)] {
                 let keys = Arc::new(KeyRing::of(vec![pair("AKIDx", "key", Vec::new())]));
                 let caller = CallAuthentication::new(keys, is_keyless)
-                    .caller(&headers, &PeerInfo::default());
+                    .caller(&headers, &PeerInfo::default())
+                    .await;
                 let error = caller.err();
                 assert_eq!(error, expected.map(ServiceError::from), "{headers:?} {is_keyless}");
             }
@@ -349,15 +386,15 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_caller_without_a_key_pair_is_named_by_its_certificate() {
+    #[tokio::test]
+    async fn a_caller_without_a_key_pair_is_named_by_its_certificate() {
         let keyless = CallAuthentication::new(Arc::new(KeyRing::of(Vec::new())), true);
         let names = [CertName::Client("ops".to_owned())].into();
         for (connection, expected) in [
             (PeerInfo { names, ..PeerInfo::default() }, "certificate client ops"),
             (PeerInfo::default(), "loopback"),
         ] {
-            let caller = keyless.caller(&HeaderMap::new(), &connection);
+            let caller = keyless.caller(&HeaderMap::new(), &connection).await;
             assert_eq!(caller.map(|caller| caller.name().to_owned()).as_deref(), Ok(expected));
         }
     }

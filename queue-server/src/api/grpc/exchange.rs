@@ -176,7 +176,9 @@ async fn handle_call(client: Arc<StreamClient>, request: ChargedRequest) -> Char
 
 async fn call_service(client: &StreamClient, call: Option<Call>) -> Result<Outcome, Status> {
     let StreamClient { service, caller, routing, long_calls, connection } = client;
-    caller.count_call()?;
+    let consumes = !matches!(call, Some(Call::Send(_)));
+    caller.count_or_delay_call(consumes).await?;
+
     Ok(match call {
         Some(Call::Send(call)) => {
             Outcome::Send(call_routed(service, caller, *routing, call).await?)

@@ -5,7 +5,10 @@
 use tercet_machine::ShardId;
 use tercet_monitoring::{add_health_metrics, add_node_metrics, shard_label};
 use tercet_proto::admin::v1::QuotaStatus;
-use tercet_queue_core::{QueueId, QueueMachine, QueueStatus, TopicId, TopicStatus};
+use tercet_queue_core::{
+    Departure, QueueId, QueueMachine, QueueStatus, QueueTotals, SubscriptionStatus, TopicId,
+    TopicStatus,
+};
 use tercet_queue_directory::DirectoryMachine;
 use tercet_queue_directory::limits::MAX_NAMES;
 use tercet_replica::RaftGroup;
@@ -57,6 +60,7 @@ pub(super) async fn render(service: &QueueService) -> String {
     let topics: Vec<_> = shards.iter().flat_map(|shard| read_topics(node, shard)).collect();
     add_queues(&mut page, &queues);
     add_topics(&mut page, &topics);
+    add_subscriptions(&mut page, &shards);
     add_blocked(&mut page, &shards);
     add_timer_lag(&mut page, &shards);
     add_quotas(&mut page, service::quota_statuses(service).unwrap_or_default());
@@ -132,21 +136,82 @@ fn add_queues(page: &mut MetricsPage, queues: &[QueueSample]) {
     };
     counter("queue_messages_sent", "Messages sent", |queue| queue.totals.sent);
     counter("queue_messages_received", "Deliveries", |queue| queue.totals.received);
-    counter("queue_messages_acked", "Messages acknowledged", |queue| queue.totals.acked);
+    counter(
+        "queue_messages_entered",
+        "Messages that were sent, came from a topic or another queue, or were rewound",
+        |queue| queue.totals.entered(),
+    );
     counter("queue_messages_redelivered", "Repeated deliveries", |queue| queue.totals.redelivered);
-    counter("queue_messages_dead_lettered", "Messages moved to the dead-letter queue", |queue| {
-        queue.totals.dead_lettered
-    });
-    counter("queue_messages_expired", "Messages older than the retention", |queue| {
-        queue.totals.expired
-    });
     counter(
         "queue_conflicting_decisions",
         "Commits of half messages that were rolled back, and rollbacks of committed ones",
         |queue| queue.totals.conflicting_decisions,
     );
     counter("queue_sent_bytes", "Size of the bodies sent", |queue| queue.totals.sent_bytes);
+
+    let left = queues.iter().flat_map(|queue| departures(&queue.labels, queue.status.0.totals));
+    page.counters("queue_messages_left", "Messages that have left the queue, by reason", left);
     add_requests(page, "queue_", queues);
+}
+
+/// A series for each reason. To save series, a reason that nobody computes a rate of appears when it first occurs.
+fn departures(labels: &Labels, totals: QueueTotals) -> Vec<(Labels, u64)> {
+    let mut series = Vec::new();
+    for reason in Departure::ALL {
+        let count = totals.left(reason);
+        if count > 0
+            || matches!(
+                reason,
+                Departure::Acked
+                    | Departure::DeadLettered
+                    | Departure::Expired
+                    | Departure::GivenUp
+            )
+        {
+            let mut labels = labels.clone();
+            labels.push(("reason", reason.name().to_owned()));
+            series.push((labels, count));
+        }
+    }
+    series
+}
+
+fn read_subscriptions(machine: &QueueMachine) -> Vec<SubscriptionStatus> {
+    let named = machine.topic_names().flat_map(|(topic, _)| machine.subscription_names(topic));
+    named.filter_map(|(queue, _)| machine.subscription_status(queue)).collect()
+}
+
+fn add_subscriptions(page: &mut MetricsPage, shards: &[RaftGroup<QueueMachine>]) {
+    let mut entered = Vec::new();
+    let mut waiting = Vec::new();
+    let mut left = Vec::new();
+    for shard in shards {
+        for status in shard.with_machine(read_subscriptions).unwrap_or_default() {
+            let SubscriptionStatus { topic_name, name, counts, totals, .. } = status;
+            let mut labels = vec![("topic", topic_name), ("subscription", name)];
+            labels.extend(shard_label(shard.id()));
+
+            entered.push((labels.clone(), totals.entered()));
+            left.extend(departures(&labels, totals));
+            waiting.push((labels, counts.visible + counts.leased + counts.delayed));
+        }
+    }
+
+    page.counters(
+        "subscription_messages_entered",
+        "Messages that were published or redriven to the subscription",
+        entered,
+    );
+    page.gauges(
+        "subscription_messages_waiting",
+        "Messages that the subscription has yet to deliver",
+        waiting,
+    );
+    page.counters(
+        "subscription_messages_left",
+        "Messages that have left the subscription, by reason",
+        left,
+    );
 }
 
 fn add_topics(page: &mut MetricsPage, topics: &[Sample<TopicStatus>]) {

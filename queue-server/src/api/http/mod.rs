@@ -13,6 +13,7 @@ use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use tercet_proto::sqs::GRPC_PORT_HEADER;
 use tercet_telemetry::MetricsAccess;
 
 pub(crate) use self::connection::{
@@ -23,9 +24,9 @@ pub(crate) use self::unsigned_bodies::BodyBuffers;
 use crate::service::QueueService;
 
 /// The routes of a queue node's HTTP address.
-pub(crate) fn http_router(service: QueueService, access: MetricsAccess) -> Router {
+pub(crate) fn http_router(service: QueueService, access: MetricsAccess, grpc_port: u16) -> Router {
     Router::new()
-        .route("/healthz", get(|| async { "alive\n" }))
+        .route("/healthz", get(async move || ([(GRPC_PORT_HEADER, grpc_port)], "alive\n")))
         .route("/readyz", get(readyz))
         .route("/sns/{file}", get(certificate))
         .route("/metrics", get(metrics).with_state((service.clone(), access)))

@@ -161,8 +161,15 @@ impl SqsCall<'_> {
             GetRedriveReply { ended: false, .. } => "RUNNING",
             GetRedriveReply { stopped: true, .. } => "CANCELLED",
             GetRedriveReply { failed: true, .. } => "FAILED",
+            GetRedriveReply { left_visible: 1.., .. } => "FAILED",
             _ => "COMPLETED",
         };
+        let failure = if task.failed {
+            Some(SqsErrorKind::QueueDoesNotExist.query_code().to_owned())
+        } else {
+            task.left_behind().map(|left| format!("Messages were left behind: {left}."))
+        };
+
         let mut members = json!({
             "TaskHandle": (!task.ended).then(|| self.task_handle(source, &task.id)),
             "Status": status,
@@ -171,7 +178,7 @@ impl SqsCall<'_> {
             "MaxNumberOfMessagesPerSecond": (task.rate > 0).then_some(task.rate),
             "ApproximateNumberOfMessagesMoved": task.moved,
             "ApproximateNumberOfMessagesToMove": task.visible_at_start,
-            "FailureReason": task.failed.then_some(SqsErrorKind::QueueDoesNotExist.query_code()),
+            "FailureReason": failure,
             "StartedTimestamp": task.started_ms,
         });
         if let Some(members) = members.as_object_mut() {

@@ -320,4 +320,31 @@ mod tests {
             assert_eq!(find_invalid_char(&format!("a{character}")), expected);
         }
     }
+
+    /// `tests/applications/test_retries.py` answers the SDKs with the responses in that file.
+    #[test]
+    fn the_sdks_are_tested_with_the_real_temporary_errors() {
+        use SqsErrorKind::{InternalFailure, RequestThrottled, RequestTimeout, ServiceUnavailable};
+
+        let mut responses = Vec::new();
+        for (service, protocol) in [("sqs", SqsProtocol::Json), ("sns", SqsProtocol::Sns)] {
+            for kind in [RequestThrottled, RequestTimeout, InternalFailure, ServiceUnavailable] {
+                let response = protocol.encode_error(kind.because("retry"), "id");
+                responses.push(json!({
+                    "service": service,
+                    "status": response.status.as_u16(),
+                    "content_type": response.content_type,
+                    "query_error": response.query_error,
+                    "body": String::from_utf8_lossy(&response.body),
+                }));
+            }
+        }
+
+        let file =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/applications/temporary-errors.json");
+        let recorded: Value =
+            serde_json::from_slice(&std::fs::read(file).expect("the file")).expect("JSON");
+        let responses = Value::from(responses);
+        assert!(recorded == responses, "write this into {file}:\n{responses:#}");
+    }
 }

@@ -103,6 +103,8 @@ pub(crate) fn redrive(job: &RedriveJob) -> wire::GetRedriveReply {
         failed: job.state == RedriveState::Failed,
         earlier: Vec::new(),
         delete: job.options.deletes,
+        left_invisible: job.left_invisible,
+        left_visible: job.left_visible,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Converts overrides. On the wire they have the names and the texts of tags.
 
 use tercet_machine::TimestampMs;
-use tercet_proto::attributes::{Attribute, tag_attributes};
+use tercet_proto::attributes::{Attribute, Value, overridable_attributes};
 use tercet_proto::controls::format_count;
 use tercet_proto::queue::v1 as wire;
 use tercet_queue_core::{AttributeChanges, Backoff, Control, Override};
@@ -16,10 +16,14 @@ pub(crate) fn add_override_change(
     now: TimestampMs,
 ) -> Result<(), InvalidControl> {
     let wire::Override { tenant, name, value, duration_s, .. } = change;
-    let attribute = tag_attributes().find(|attribute| attribute.name == name).ok_or_else(|| {
-        let names: Vec<_> = tag_attributes().map(|attribute| attribute.name).collect();
-        InvalidControl(format!("\"{name:.60}\" cannot be overridden; give {}", names.join(", ")))
-    })?;
+    let attribute =
+        overridable_attributes().find(|attribute| attribute.name == name).ok_or_else(|| {
+            let names: Vec<_> = overridable_attributes().map(|attribute| attribute.name).collect();
+            InvalidControl(format!(
+                "\"{name:.60}\" cannot be overridden; give {}",
+                names.join(", ")
+            ))
+        })?;
     let until = (duration_s > 0).then(|| now.plus(u64::from(duration_s) * 1_000));
     let (list, text) = match value.as_str() {
         "" => (&mut changes.removed_overrides, attribute.default),
@@ -41,6 +45,7 @@ fn parse_control(attribute: &Attribute, text: &str) -> Result<Control, String> {
         set.tenant_max_in_flight.map(Control::TenantMaxInFlight),
         set.tenant_max_rate.map(Control::TenantMaxRate),
         set.backoff.map(Control::Backoff),
+        set.retention_s.map(Control::Retention),
     ];
     let control = controls.into_iter().flatten().next();
     control.ok_or_else(|| format!("{} cannot be overridden", attribute.name))
@@ -53,6 +58,7 @@ pub(crate) fn wire_override(Override { tenant, control, until, .. }: &Override) 
         Control::MaxRate(rate) => ("max-rate", wire_rate(rate).to_string()),
         Control::TenantMaxInFlight(count) => ("tenant-max-in-flight", format_count(count)),
         Control::TenantMaxRate(rate) => ("tenant-max-rate", wire_rate(rate).to_string()),
+        Control::Retention(seconds) => ("retention", Value::Seconds(seconds).to_string()),
         Control::Backoff(Backoff { min_ms, max_ms }) => {
             ("backoff", wire::Backoff { min_ms, max_ms }.to_string())
         }
@@ -71,9 +77,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_tag_can_be_overridden_and_reads_back() {
-        for attribute in tag_attributes() {
-            let (name, value) = (attribute.name.to_owned(), attribute.default.to_owned());
+    fn each_override_reads_back() {
+        for attribute in overridable_attributes() {
+            let name = attribute.name.to_owned();
+            let defaults = tercet_proto::attributes::defaults(false);
+            let value = attribute.get(&defaults).expect("it has a default").to_string();
             let given = wire::Override { name, value, duration_s: 2, ..Default::default() };
             let mut changes = AttributeChanges::default();
             add_override_change(&mut changes, given.clone(), TimestampMs(1)).expect("it is valid");

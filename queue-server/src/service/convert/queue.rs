@@ -85,6 +85,7 @@ pub(crate) fn new_message(
 
 const fn wire_dead_letter_count(count: DeadLetterCount) -> wire::DeadLetterCount {
     match count {
+        DeadLetterCount::Expired => wire::DeadLetterCount::Expired,
         DeadLetterCount::Age => wire::DeadLetterCount::Age,
         DeadLetterCount::Received => wire::DeadLetterCount::Received,
         DeadLetterCount::Failed => wire::DeadLetterCount::Failed,
@@ -228,12 +229,17 @@ pub(crate) const fn counters(counts: &MessageCounts, totals: &QueueTotals) -> wi
         sent_bytes: totals.sent_bytes,
         arrived: totals.arrived,
         half: counts.half,
-        rolled_back: totals.half_rolled_back,
+        rolled_back: totals.rolled_back,
         conflicting_decisions: totals.conflicting_decisions,
         rewindable: counts.rewindable,
         rewound: totals.rewound,
         redriven: totals.redriven,
         arriving: counts.arriving,
+        deleted: totals.deleted,
+        replaced: totals.replaced,
+        forwarded: totals.forwarded,
+        given_up: totals.given_up,
+        lost: totals.lost,
     }
 }
 
@@ -258,7 +264,9 @@ fn dead_letter_policy(wire: &wire::DeadLetterPolicy) -> Result<Option<DeadLetter
         wire::DeadLetterCount::Received => DeadLetterCount::Received,
         wire::DeadLetterCount::Failed => DeadLetterCount::Failed,
         wire::DeadLetterCount::Age => DeadLetterCount::Age,
-        wire::DeadLetterCount::Unspecified => return Err(Refusal::DeadLetterLimitOutOfRange),
+        wire::DeadLetterCount::Unspecified | wire::DeadLetterCount::Expired => {
+            return Err(Refusal::DeadLetterLimitOutOfRange);
+        }
     };
     Ok(Some(DeadLetterPolicy {
         shard: None,
@@ -276,6 +284,7 @@ pub(crate) fn changes(wire: &wire::QueueAttributes) -> Result<AttributeChanges, 
         visibility_timeout_s: wire.lease_s,
         max_message_bytes: wire.max_message_bytes,
         retention_s: wire.retention_s,
+        drop_expired: wire.drop_expired,
         rewind_s: wire.rewind_s,
         dead_letter: wire.dead_letter.as_ref().map(dead_letter_policy).transpose()?,
         dedup_window_s: wire.dedup_window_s,
@@ -315,6 +324,7 @@ pub(crate) fn wire_attributes(attributes: &Attributes) -> wire::QueueAttributes 
         lease_s: Some(attributes.visibility_timeout_s),
         max_message_bytes: Some(attributes.max_message_bytes),
         retention_s: Some(attributes.retention_s),
+        drop_expired: Some(attributes.drop_expired),
         rewind_s: Some(attributes.rewind_s),
         dead_letter: attributes.dead_letter.as_ref().map(|policy| wire::DeadLetterPolicy {
             queue: policy.queue.clone(),
@@ -338,5 +348,32 @@ pub(crate) fn wire_attributes(attributes: &Attributes) -> wire::QueueAttributes 
         backoff: Some(wire::Backoff { min_ms, max_ms }),
         paused: Some(attributes.is_paused),
         tenants: tenants.map(|(name, it)| (name.clone(), wire_tenant_limits(*it))).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_queue_core::Departure;
+
+    use super::*;
+
+    #[test]
+    fn the_counters_have_each_reason_to_leave_under_its_name() {
+        let totals = QueueTotals {
+            acked: 1,
+            forwarded: 2,
+            dead_lettered: 3,
+            redriven: 4,
+            expired: 5,
+            given_up: 6,
+            purged: 7,
+            deleted: 8,
+            replaced: 9,
+            rolled_back: 10,
+            lost: 11,
+            ..QueueTotals::default()
+        };
+        let expected = Departure::ALL.map(|reason| (reason.name(), totals.left(reason)));
+        assert_eq!(counters(&MessageCounts::default(), &totals).left(), expected);
     }
 }

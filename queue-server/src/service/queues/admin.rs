@@ -110,10 +110,14 @@ pub(in crate::service) async fn create_queue_in(
         attribute_changes(service, &call.queue, call.attributes.as_ref(), creator).await?;
     let attributes = default_attributes(&call.queue).changed(changes);
     let denied = denied_by(leader.service, NameKind::Queue, attributes.metadata.entries())?;
+    let shown = wire_attributes(&attributes);
     let command = Command::CreateQueue { name: call.queue.clone(), attributes, token };
     let creation = leader.propose(request, &command);
     match keeping_tls_policy(leader, NameKind::Queue, &call.queue, denied, creation).await?.reply {
-        Reply::Created { queue } => Ok(CreateQueueReply { queue_id: queue.0, shard: shard.id().0 }),
+        Reply::Created { queue } => {
+            warn_of_short_retention(&call.queue, &shown);
+            Ok(CreateQueueReply { queue_id: queue.0, shard: shard.id().0 })
+        }
         other => Err(other.into()),
     }
 }
@@ -305,6 +309,14 @@ pub(in crate::service) async fn set_queue_in(
         add_override_change(&mut changes, change, now)?;
     }
 
+    if call.dry_run {
+        return preview_change(leader, &call.queue, changes).await;
+    }
+
+    let changes_attempts = changes.dead_letter.is_some()
+        || changes.backoff.is_some()
+        || changes.retention_s.is_some()
+        || changes.visibility_timeout_s.is_some();
     let command = Command::SetQueueAttributes { name: call.queue.clone(), changes };
     let change = leader.propose_change(request, &command);
     keeping_tls_policy(leader, NameKind::Queue, &call.queue, denied, change).await?;
@@ -312,7 +324,66 @@ pub(in crate::service) async fn set_queue_in(
     let status = status.map_err(|error| ServiceError::from(error).after_change())?;
     // The change is applied, even if the queue has been deleted or has migrated since.
     let attributes = status.map(|status| wire_attributes(&status.attributes));
-    Ok(SetQueueAttributesReply { attributes })
+    if let Some(attributes) = &attributes
+        && changes_attempts
+    {
+        warn_of_short_retention(&call.queue, attributes);
+    }
+    Ok(SetQueueAttributesReply { attributes, would_delete: String::new() })
+}
+
+/// The reply to a dry run. Refuses attributes that are out of range.
+async fn preview_change(
+    leader: ShardLeader<'_>,
+    name: &str,
+    changes: AttributeChanges,
+) -> ServiceResult<SetQueueAttributesReply> {
+    let status = leader.shard.read(|view| view.machine.status(view.machine.queue_id(name)?));
+    let Some(status) = status.await? else {
+        return Err(leader.missing_queue_error(name, RequestId::NONE).await);
+    };
+    let new = status.attributes.changed(changes);
+    new.check()?;
+    new.check_policies()?;
+
+    // A part of the messages is in another shard.
+    if status.counts.arriving > 0 && new.deletes_sooner_than(&status.attributes) {
+        return Err(Refusal::QueueMigrating.into());
+    }
+
+    let mut losses = Vec::new();
+    let dropped = leader.shard.read_stale(|view| {
+        view.machine.preview_expiry(view.rows, status.queue, &new, view.now)
+    })??;
+    if dropped.count > 0 {
+        let bound = if dropped.is_lower_bound { "at least " } else { "" };
+        losses.push(format!(
+            "{bound}{} of its messages, which have outlived the retention",
+            dropped.count
+        ));
+    } else if dropped.is_lower_bound {
+        losses.push(
+            "any messages that have outlived the retention; it has too many to check".to_owned(),
+        );
+    }
+    if new.rewind_s < status.attributes.rewind_s && status.counts.rewindable > 0 {
+        losses.push(format!(
+            "up to {} of the messages that it keeps for a rewind",
+            status.counts.rewindable
+        ));
+    }
+
+    Ok(SetQueueAttributesReply {
+        attributes: Some(wire_attributes(&new)),
+        would_delete: losses.join(", and "),
+    })
+}
+
+/// The protocols of SQS and CMQ have no place for a warning.
+fn warn_of_short_retention(queue: &str, attributes: &QueueAttributes) {
+    if let Some(warning) = attributes.retention_warning() {
+        tracing::warn!(queue, "{warning}");
+    }
 }
 
 pub(in crate::service) async fn purge_queue_in(

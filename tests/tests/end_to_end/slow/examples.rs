@@ -21,16 +21,22 @@ fn run_with(test: &str, examples: &[&str]) {
         return;
     }
 
+    let mut command = Command::new(install("tests/sqs/venv"));
+    command.arg(root().join("tests/examples").join(test)).args(folders);
+    run_behind_haproxy(&mut command, &[]);
+}
+
+/// Runs a test that uses `tests/examples/testbed.py`. `flags` are further ones of `tercet dev up`.
+pub(super) fn run_behind_haproxy(test: &mut Command, flags: &[&str]) {
     let cluster = LocalCluster::empty();
     let up = "dev up --tls --keys --queue-shards 1 --queue-flag=--tls-open=http \
               --queue-flag=--proxy=127.0.0.2";
-    cluster.run_ok(&up.split(' ').collect::<Vec<_>>());
+    let token = [("TERCET_METRICS_TOKEN", "a-token-of-at-least-thirty-two-bytes")];
+    cluster
+        .run_ok_with_env(&up.split(' ').chain(flags.iter().copied()).collect::<Vec<_>>(), &token);
 
-    let mut command = Command::new(install("tests/sqs/venv"));
-    command.arg(root().join("tests/examples").join(test)).args(folders);
-    command.env("TERCET_PROGRAM", binary("tercet"));
-    ClientProcess::start_with_url(cluster.path(), "examples", "", &mut command)
-        .finish_within(3 * TIMEOUT);
+    test.env("TERCET_PROGRAM", binary("tercet")).envs(token);
+    ClientProcess::start_with_url(cluster.path(), "examples", "", test).finish_within(3 * TIMEOUT);
 }
 
 #[test]

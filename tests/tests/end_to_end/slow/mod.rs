@@ -1,6 +1,7 @@
 //! The suites that mostly test our own tools, the packages or the guides, those that wait long,
 //! and the measurement that needs jemalloc. Only `./tests/run --all` builds them.
 
+mod applications;
 mod backups;
 mod chaos_scripts;
 mod client_memory;

@@ -12,6 +12,7 @@
 //! the work for a message.
 
 mod balancer;
+mod books;
 mod bystander;
 mod costs;
 #[cfg(feature = "slow")]

@@ -71,6 +71,8 @@ pub(crate) struct Plan {
     pub(crate) max_attempts: u32,
     /// Whether many clients call one queue at the same moment, so that nodes merge their calls.
     pub(crate) has_crowd: bool,
+    /// Whether the retention of a backlog ends during the faults.
+    pub(crate) has_expiring_backlog: bool,
 }
 
 impl Plan {
@@ -85,6 +87,7 @@ impl Plan {
             max_attempts: if rng.random() { 3 } else { 10 },
             hogs: Hog::ALL.into_iter().filter(|_| rng.random_bool(0.1)).collect(),
             has_crowd: rng.random_bool(0.3),
+            has_expiring_backlog: rng.random_bool(0.15),
         }
     }
 
@@ -96,6 +99,7 @@ impl Plan {
             hogs: Vec::new(),
             shrinks_limits: false,
             has_crowd: false,
+            has_expiring_backlog: false,
             ..Self::random(seed)
         }
     }

@@ -13,7 +13,7 @@ use super::plan::{Feature, Plan};
 use super::probes::Probes;
 use super::queues::{self, Queue};
 use super::sdk::Sdk;
-use super::{bystander, encryption, invariants, schedules, subscriber, workload};
+use super::{books, bystander, encryption, invariants, schedules, subscriber, workload};
 use crate::harness::cluster::Cluster;
 use crate::harness::operator;
 use crate::harness::seeds::Counts;
@@ -67,6 +67,9 @@ impl Run {
             encryption::add_cluster_key(self).await?;
         }
         self.world.wait_for(async || self.balancer.is_any_up().then_some(())).await;
+        if self.plan.has_expiring_backlog {
+            books::age_backlog(self).await.ok_or("the backlog cannot be sent")?;
+        }
         queues::create_all(self).await?;
         let probes = Probes::create(self).await?;
         for queue in Queue::of(&self.plan).filter(|queue| queue.has_schedule()) {
@@ -120,6 +123,7 @@ impl Run {
 
         self.world.heal(tasks).await;
         self.drain().await;
+        books::check(self).await;
         self.cluster.check_recovery().await;
         self.notifications.check_signatures(self).await;
     }

@@ -17,7 +17,7 @@ use super::plan::Feature;
 use super::queues::{BODY_SCOPE, Queue, Topic, parameter, subscribe};
 use super::run::Run;
 use super::sdk::{Reply, queue_arn, topic_arn};
-use super::{encryption, rights, schedules, transactions};
+use super::{books, encryption, rights, schedules, transactions};
 use crate::harness::operator::outcome;
 use crate::harness::system_calls::{WALL_TIME_AT_START, now};
 use crate::harness::world::{Phase, pause};
@@ -86,6 +86,9 @@ async fn migrate_queues(run: Rc<Run>) {
     let mut queues: Vec<&str> = Queue::of(&run.plan).map(Queue::name).collect();
     if run.plan.has(Feature::Transactions) {
         queues.push(transactions::QUEUE);
+    }
+    if run.plan.has_expiring_backlog {
+        queues.extend(books::QUEUES);
     }
 
     pause(300..3_000).await;

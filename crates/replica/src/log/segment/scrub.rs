@@ -131,6 +131,10 @@ fn next_entries(index: &SegmentIndex, from: ScrubPosition) -> Option<EntriesToSc
     // `MAX_ENTRIES_PER_STEP`. Otherwise the next step would skip entries of that shard.
     let (mut entries, mut last_offset) = (Vec::new(), None);
     for (shard, shard_entries) in &index.shards {
+        if from.only_shard.is_some_and(|only| only != *shard) {
+            continue;
+        }
+
         let runs = &shard_entries.runs;
         let position = runs.partition_point(|run| run.segment.header.number < number);
         let Some(run) = runs.get(position).filter(|run| Arc::ptr_eq(&run.segment, segment)) else {

@@ -475,6 +475,7 @@ fn scrub_reports_no_damage_in_new_purged_or_reused_segments() {
     write(30);
     for round in 0..20 {
         let from = ScrubPosition {
+            only_shard: None,
             segment: log.oldest_segment().header.number,
             ..ScrubPosition::default()
         };

@@ -75,6 +75,7 @@ impl Model {
             | DueWork::CorrectDelays { .. } => {}
             DueWork::Forward { queue, seq, .. } => self.forward(*queue, *seq, now),
             DueWork::Migrate { .. }
+            | DueWork::MissingBody { .. }
             | DueWork::ResumeLanes { .. }
             | DueWork::ForwardBatch { .. } => {
                 panic!("these histories have only one shard")

@@ -114,13 +114,19 @@ impl ServiceOperation for SetQueueAttributesRequest {
         let declares_nothing =
             self.attributes.as_ref().is_none_or(|it| *it == QueueAttributes::default())
                 && self.remove_metadata.is_empty();
-        if declares_nothing && !self.overrides.is_empty() {
+        // Ending or lowering that override deletes messages.
+        let changes_retention = self.overrides.iter().any(|it| it.name == "retention");
+        if declares_nothing && !self.overrides.is_empty() && !changes_retention {
             return RequiredPermission::one(Operate, &self.queue);
         }
         RequiredPermission::manage(&self.queue, self.attributes.as_ref().map(dead_letter_queue))
     }
 
     fn audit(&self) -> Option<Audit> {
+        if self.dry_run {
+            return None;
+        }
+
         let part = if self.overrides.is_empty() { "" } else { "overrides of " };
         Some(Audit::Change(format!(
             "{part}{}{}{}",

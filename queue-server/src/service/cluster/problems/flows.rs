@@ -83,6 +83,9 @@ fn not_delivered(blocked: &BlockedMessages, now: TimestampMs) -> Option<Problem>
             ("Make room, or raise the quota.", "tercet quota list".to_owned())
         }
     };
+    // Expired messages stay visible meanwhile, and are not counted.
+    let messages =
+        if *waiting == 0 { "expired messages".to_owned() } else { plural(*waiting, "message") };
     let kind = ProblemKind::NotDelivered;
     let (source, problem) = match topic {
         Some(topic) => (
@@ -93,8 +96,7 @@ fn not_delivered(blocked: &BlockedMessages, now: TimestampMs) -> Option<Problem>
     };
     Some(Problem {
         details: format!(
-            "{source} has {} for queue {target}, and has waited for {}: {reason}.",
-            plural(*waiting, "message"),
+            "{source} has {messages} for queue {target}, and has waited for {}: {reason}.",
             duration(now.since(*since) / 1_000)
         ),
         advice: advice.to_owned(),

@@ -110,7 +110,12 @@ impl QueueFacts {
         let needs_tenants = is_large_and_old || (visible > 0 && !paused_tenants.is_empty());
         let inspection = needs_tenants.then(|| machine.inspect(view.rows, id).ok()).flatten();
         let oldest = machine.oldest_unconsumed(view.rows, id).ok().flatten();
-        let expiry = oldest.and_then(|enqueued| machine.expiry(id, enqueued));
+        let expiry = match oldest {
+            // Such messages are not lost. They become a problem of the dead-letter queue.
+            _ if machine.keeps_expired_messages(id) => None,
+            Some(enqueued) => machine.expiry(id, enqueued),
+            None => None,
+        };
         let late_schedules = machine.schedules(id).filter_map(|schedule| {
             let late_s = seconds_between(schedule.due()?, now);
             (late_s >= PATIENCE_S).then(|| (schedule.name.clone(), late_s))
@@ -207,7 +212,7 @@ impl QueueFacts {
             let days = format!("{}d", longer_s / DAY_S);
             "Raise the retention to gain time, and get them consumed."
                 .clone_into(&mut problem.advice);
-            problem.command = command("queue update", &[&self.name], &[("retention", &days)]);
+            problem.command = command("queue override", &[&self.name], &[("retention", &days)]);
         }
         Some(problem)
     }

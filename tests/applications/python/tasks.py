@@ -1,0 +1,18 @@
+"""A Celery application with the settings of docs/develop/clients.md."""
+
+import os
+from urllib.parse import urlsplit
+
+import kombu.asynchronous.aws.connection
+from celery import Celery
+
+kombu.asynchronous.aws.connection.get_cert_path = lambda _: os.environ["AWS_CA_BUNDLE"]
+
+app = Celery("tasks", broker=f"sqs://{urlsplit(os.environ['AWS_ENDPOINT_URL']).netloc}")
+app.conf.broker_transport_options = {"is_secure": True}
+
+
+@app.task(name="handle")
+def handle(job):
+    # Celery would turn a `print` into a line of its log.
+    os.write(1, f"done {job}\n".encode())
