@@ -161,6 +161,8 @@ pub const MAX_OVERRIDES: usize = MAX_TENANT_OVERRIDES + 6;
 /// A subscription with a dead-letter queue gives its messages up when this many attempts in a row have
 /// not found its queue. The first ones make the directory say whether the queue is in another shard.
 pub const MAX_MISSING_ENDPOINT_ATTEMPTS: u32 = 3;
+/// A message is about to expire in the last of so many parts of its retention.
+pub const RETENTION_PARTS: u64 = 4;
 /// The most rows that the dry run of a change reads of the messages in each state.
 pub(crate) const MAX_PREVIEWED_ROWS: usize = 5_000;
 /// How long a removed subscription keeps an expired message that its dead-letter queue does not

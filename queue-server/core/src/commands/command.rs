@@ -46,7 +46,7 @@ pub enum Command {
     /// `TransactionOutOfRange`, `DelayInTransaction`, `DefaultDelayOutOfRange`,
     /// `MetadataOutOfRange`, `ShardOutOfRange`, `MetadataChanged`, `TooMuchMetadata`,
     /// `QueueMigrating`, `TooManyLeased` (if `group_batches` is changed while too many are parked),
-    /// `TransactionsUndecided`.
+    /// `TransactionsUndecided`, `OverrideDropsMessages`.
     #[bilrost(tag(2), message)]
     SetQueueAttributes {
         /// The queue's name.

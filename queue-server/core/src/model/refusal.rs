@@ -103,9 +103,10 @@ tercet_machine::refusals! {
     MessageUncommitted = 107, "the transaction of this half message may have committed: decide it with `tercet message commit` or `tercet message rollback`";
     TargetFull = 108, "the target queue is full";
     TopicChanged = 109, "the subscriptions of the topic have changed during the publish: try again";
-    OverrideOutOfRange = 110, "overrides have the ranges of their attributes; that of the retention must not be shorter than the queue's own, and has no duration; the tenants of a queue have at most 100; a tenant has a name of up to 128 bytes, and only paused, max-in-flight and max-rate";
+    OverrideOutOfRange = 110, "overrides have the ranges of their attributes; the tenants of a queue have at most 100; a tenant has a name of up to 128 bytes, and only paused, max-in-flight and max-rate";
     AlreadyCommitted = 111, "the half message was already committed, so it cannot be rolled back";
     TransactionsUndecided = 112, "the queue has half messages, so it needs its transaction policy: commit them or roll them back first";
+    OverrideDropsMessages = 113, "an override of the retention must be at least the queue's own, and cannot end by itself, because that would delete messages: give it no duration";
 }
 
 impl Refusal {

@@ -21,7 +21,7 @@ use tercet_machine::{DecodeError, Layout, Rows, TimestampMs};
 use crate::limits::MIN_TICK_SHARE;
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::ids::{DeliveryNumber, QueueId};
-use crate::model::position::lane_of;
+use crate::model::position::{lane_end, lane_of, lane_start};
 use crate::storage::keys::{self, pack_of, pack_offset, pack_start};
 use crate::storage::packed_messages::check_runs;
 
@@ -88,6 +88,11 @@ impl Leases {
     /// The number of messages in transit.
     pub(crate) fn in_transit(&self) -> u64 {
         self.in_transit.len() as u64
+    }
+
+    /// The number of a lane's messages in transit.
+    pub(crate) fn in_transit_from(&self, lane: u32) -> u64 {
+        self.in_transit.range(lane_start(lane)..lane_end(lane)).count() as u64
     }
 
     pub(crate) fn is_in_transit(&self, seq: u64) -> bool {

@@ -86,7 +86,7 @@ impl QueueMachine {
         let is_metadata_as_expected = metadata.matches(&changes.expected_metadata);
         let declared_s = changes.retention_s.unwrap_or(definition.attributes.retention_s);
         if changes.overrides.iter().any(|it| it.could_drop_messages(declared_s)) {
-            return Err(Refusal::OverrideOutOfRange);
+            return Err(Refusal::OverrideDropsMessages);
         }
 
         let attributes = definition.attributes.changed(changes).relative_to(context.shard);

@@ -277,14 +277,14 @@ impl QueueMachine {
     }
 
     /// The first time after `now` at which a tick or a schedule has work. A queue with earlier work
-    /// counts only with its schedules.
+    /// counts only with its schedules. Retries of blocked dead letters do not count.
     #[must_use]
     pub fn next_due_after(&self, now: TimestampMs) -> Option<TimestampMs> {
         let later_queues = self.due_queues.range((now.plus(1), QueueId(0))..);
         let redrives = self.redrives.values().filter_map(RedriveJob::due);
         let schedules = self.queues.values().flat_map(|queue| queue.schedules.iter());
         let others = redrives.chain(schedules.filter_map(Schedule::due)).filter(|due| *due > now);
-        later_queues.map(|(due, _)| *due).take(1).chain(others).min()
+        later_queues.filter_map(|(_, id)| self.queues.get(id)?.next_progress()).chain(others).min()
     }
 
     /// The message at `seq`: visible, leased or retained. A message that was removed may still be

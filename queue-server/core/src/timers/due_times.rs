@@ -94,6 +94,17 @@ impl Queue {
         all.filter_map(|(kind, due)| Some((kind, due?)))
     }
 
+    /// When its next work is due, except for the endless retries of blocked dead letters.
+    pub(crate) fn next_progress(&self) -> Option<TimestampMs> {
+        let counters = &self.counters;
+        let retry = counters.dead_letter_blocked.map(|_| counters.dead_letter_retry_at);
+        let is_retry = |(kind, due): &(WorkKind, TimestampMs)| {
+            matches!(kind, WorkKind::ParkedDeadLetters | WorkKind::DeadLettersByAge)
+                && Some(*due) == retry
+        };
+        self.due_times().filter(|work| !is_retry(work)).map(|(_, due)| due).min()
+    }
+
     /// Updates the entry of this queue in [`crate::QueueMachine::due_queues`].
     pub(crate) fn update_due_index(&mut self, due_queues: &mut BTreeSet<(TimestampMs, QueueId)>) {
         let due = self.due_times().map(|(_, due)| due).min();

@@ -2,12 +2,12 @@
 
 use tercet_machine::{RowSource, StoreFailure, TimestampMs};
 
-use crate::limits::MAX_PREVIEWED_ROWS;
+use crate::limits::{MAX_PREVIEWED_ROWS, RETENTION_PARTS};
 use crate::model::attributes::Attributes;
 use crate::model::ids::QueueId;
 use crate::shard::state::QueueMachine;
 
-/// What a change would delete at once, or when the present leases and waits end.
+/// The messages that a change would put past their retention, or into its last quarter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DroppedMessages {
     /// Messages that nobody has acknowledged.
@@ -40,6 +40,7 @@ impl QueueMachine {
             return Ok(dropped);
         }
 
+        let soon = now.plus(new.retention_ms() / RETENTION_PARTS);
         let parked = queue.waiting.parked.after(None).map(|(seq, _)| seq);
         let leased = queue.leases.iter().map(|(_, lease)| lease.seq);
         let mut seqs: Vec<u64> =
@@ -47,14 +48,14 @@ impl QueueMachine {
         if new.expires_to_dead_letters() {
             seqs.extend(queue.visible_from(0, MAX_PREVIEWED_ROWS));
         } else {
-            let (count, is_exact) = self.count_older(rows, queue, new.retention_ms(), now)?;
+            let (count, is_exact) = self.count_older(rows, queue, new.retention_ms(), soon)?;
             dropped = DroppedMessages { count, is_lower_bound: !is_exact };
         }
         dropped.is_lower_bound |= seqs.len() >= MAX_PREVIEWED_ROWS;
 
         for row in self.messages(rows, id, &seqs)?.into_iter().flatten() {
             let becomes_dead_letter = new.expires_to_dead_letters() && !row.has_expired_before();
-            if row.enqueued.plus(new.retention_ms()) <= now && !becomes_dead_letter {
+            if row.enqueued.plus(new.retention_ms()) <= soon && !becomes_dead_letter {
                 dropped.count = dropped.count.saturating_add(1);
             }
         }

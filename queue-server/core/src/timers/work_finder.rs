@@ -332,16 +332,20 @@ impl<'a> WorkFinder<'a> {
         count: usize,
     ) -> Result<Vec<DueWork>, StoreFailure> {
         let age_ms = queue.dead_letter_age_ms().unwrap_or_default();
-        let lanes =
-            queue.lanes.by_age().take_while(|(oldest, _)| queue.is_too_old(*oldest, self.now));
+        let lanes = queue
+            .lanes_for_dead_letters()
+            .take_while(|(oldest, _)| queue.is_too_old(*oldest, self.now));
         let lanes = lanes.map(|(_, lane)| lane).take(count.min(MAX_LANES_PER_TURN)).collect();
         let mut too_old = Vec::new();
         let mut younger = Vec::new();
         for (lane, lanes_left) in with_number_left(lanes) {
             let left = count.saturating_sub(too_old.len()).saturating_sub(younger.len());
-            for seq in
-                queue.index.list_ready(queue.visible_span(lane, 0), share_of(left, lanes_left))
-            {
+            // Of a message group, only those before its first message in flight.
+            let ready = queue.lanes.get(lane).map_or(0, |state| state.ready(true)).max(1);
+            let share =
+                share_of(left, lanes_left).min(usize::try_from(ready).unwrap_or(usize::MAX));
+
+            for seq in queue.index.list_ready(queue.visible_span(lane, 0), share) {
                 if !self.is_older(queue, seq, age_ms)? {
                     younger.push(DueWork::Expire { queue: queue.id, seq });
                     break;

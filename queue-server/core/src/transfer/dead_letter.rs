@@ -18,6 +18,7 @@ use crate::model::departure::Departure;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{MessageId, QueueId};
 use crate::model::message::{MessageRow, Origin};
+use crate::model::position::lane_of;
 use crate::model::work_outcome::WorkOutcome;
 use crate::queue::state::Queue;
 use crate::shard::state::QueueMachine;
@@ -39,7 +40,10 @@ impl QueueMachine {
         let attempts = queue.attempts.get(seq);
         let moves = if queue.waiting.parked.get(seq).is_some_and(|parking| parking.is_dead_letter) {
             queue.still_moves(seq, &row, now)
-        } else if queue.is_visible(seq) && queue.is_too_old(row.enqueued, now) {
+        } else if queue.is_visible(seq)
+            && queue.is_too_old(row.enqueued, now)
+            && !queue.would_overtake(seq)
+        {
             // After an outage a message may be past both the age of its policy and the retention.
             queue.definition.attributes.dead_letter_age_ms().is_some() || !row.has_expired_before()
         } else {
@@ -249,10 +253,32 @@ impl Queue {
         is_due.then_some(self.counters.dead_letter_retry_at)
     }
 
+    /// The lanes whose visible messages may become dead letters by age, the oldest first. A message group waits
+    /// for its message in flight, so that it arrives in order, unless the wait could let it expire.
+    pub(crate) fn lanes_for_dead_letters(
+        &self,
+    ) -> Box<dyn Iterator<Item = (TimestampMs, u32)> + '_> {
+        if self.expires_to_dead_letters() {
+            Box::new(self.lanes.ready_by_age())
+        } else {
+            Box::new(self.lanes.by_age())
+        }
+    }
+
+    /// Whether a consumer has taken an earlier message of its group since the tick was prepared.
+    fn would_overtake(&self, seq: u64) -> bool {
+        let lane = lane_of(seq);
+        self.expires_to_dead_letters()
+            && self.lanes.get(lane).is_some_and(|state| {
+                state.ready(false) == 0 && state.leased > self.leases.in_transit_from(lane)
+            })
+    }
+
     /// When the next visible message is tried as a dead letter because of its age.
     pub(crate) fn next_dead_letter_by_age(&self) -> Option<TimestampMs> {
         let age_ms = self.dead_letter_age_ms()?;
-        let oldest = self.lanes.oldest().filter(|_| self.can_send_dead_letter())?;
+        let (oldest, _) =
+            self.lanes_for_dead_letters().next().filter(|_| self.can_send_dead_letter())?;
         Some(self.time_of_age(oldest, age_ms).max(self.counters.dead_letter_retry_at))
     }
 }

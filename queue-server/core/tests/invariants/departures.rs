@@ -8,8 +8,8 @@ use proptest::sample::select;
 use tercet_machine::Machine as _;
 use tercet_queue_core::{
     AttributeChanges, Attributes, Backoff, BlockedReason, Command, Control, DeadLetterCount,
-    DeadLetterPolicy, Departure, MessageId, NewMessage, Override, PeekState, QueueId, Rate,
-    RedriveOptions, Refusal, Reply, TopicCommand,
+    DeadLetterPolicy, Departure, DueWork, MessageId, NewMessage, Override, PeekState, QueueId,
+    Rate, RedriveOptions, Refusal, Reply, TopicCommand,
 };
 
 use crate::migrations::REMOTE;
@@ -109,10 +109,42 @@ fn expired_messages_wait_for_a_missing_dead_letter_queue() {
     test.run(&Command::DeleteQueue { name: "dead".to_owned() });
     wait(&mut test, 10 * RETENTION_MS);
     assert_eq!(test.status(queue).dead_letter_blocked, Some(BlockedReason::QueueMissing));
+    assert_eq!(test.machine().next_due_after(test.now), None, "a test server skips the retries");
 
     let dead = test.create("dead", Attributes::default());
     wait(&mut test, 60_000);
     assert_eq!((test.counts(dead), test.machine().blocked()), ((2, 0, 0), Vec::new()));
+}
+
+#[test]
+fn a_message_group_expires_in_order_while_its_first_message_is_in_flight() {
+    for group_batches in [false, true] {
+        let (mut test, queue, dead) = with_queues(Attributes { group_batches, ..to_dead() });
+        let messages = ["1", "2", "3"].map(|body| in_lane(body, (4, "", "group"))).into();
+        test.run(&Command::Send { queue, messages });
+
+        let expiry = test.now.plus(RETENTION_MS);
+        let tick = test.machine().due(&test.store, expiry).expect("readable").expect("work is due");
+        test.advance_ms(RETENTION_MS - 1);
+        test.receive(queue, 1, 1_000);
+        test.advance_ms(1);
+        test.run(&tick);
+        test.tick();
+        assert_eq!(test.counts(dead), (0, 0, 0));
+
+        wait(&mut test, 1_000);
+        let arrived = test.peek(dead, PeekState::Visible);
+        let bodies: Vec<_> = arrived.iter().map(|view| test.body(view.message.id)).collect();
+        assert_eq!(bodies, ["1", "2", "3"]);
+    }
+}
+
+#[test]
+fn a_dead_letter_without_a_body_is_counted_as_lost() {
+    let (mut test, queue, _) = with_queues(to_dead());
+    test.send(queue, &[("lost in a recovery", 0)]);
+    test.run(&Command::Tick { items: vec![DueWork::MissingBody { queue, seq: 1 }] });
+    assert_eq!((test.status(queue).totals.lost, test.leftover_rows()), (1, 0));
 }
 
 #[test]
@@ -136,10 +168,10 @@ fn a_backlog_that_expires_at_once_moves_in_steps_and_delays_no_other_timer() {
 fn an_overridden_retention_outlasts_a_deployment_and_only_extends() {
     let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("in flight", 0), ("visible", 0)]);
-    let refused = Reply::Refused(Refusal::OverrideOutOfRange);
+    let refused = Reply::Refused(Refusal::OverrideDropsMessages);
     for (days, until, reply) in [
         (3, None, &refused),
-        (16, None, &refused),
+        (16, None, &Reply::Refused(Refusal::OverrideOutOfRange)),
         (8, Some(START), &refused),
         (8, None, &Reply::Done),
     ] {
@@ -156,7 +188,8 @@ fn an_overridden_retention_outlasts_a_deployment_and_only_extends() {
     test.send(queue, &[("young", 0)]);
     test.receive(queue, 1, 1_000);
     test.tick();
-    for (attributes, expected) in [(Attributes::default(), 2), (to_dead(), 0)] {
+    let nearly_over = Attributes { retention_s: 6 * 86_400, ..Attributes::default() };
+    for (attributes, expected) in [(Attributes::default(), 2), (nearly_over, 2), (to_dead(), 0)] {
         let dropped = test.machine().preview_expiry(&test.store, queue, &attributes, test.now);
         assert_eq!(dropped.map(|it| it.count), Ok(expected));
     }

@@ -87,13 +87,31 @@ pub(crate) struct Lanes {
 struct ActiveLanes {
     /// By whether they are deferred, and by number.
     by_number: PackedSet<2>,
-    /// By the lower bound of when their visible messages were enqueued, and by number.
-    by_age: PackedSet<2>,
+    /// Those that can be served, by the lower bound of when their visible messages were enqueued, and by number.
+    ready_by_age: PackedSet<2>,
+    /// The others: message groups that wait for an earlier message.
+    blocked_by_age: PackedSet<2>,
     scheduler: FairScheduler,
     /// The sums of the fields of [`LaneSummary`] with these names.
     visible: u64,
     ready: u64,
     ready_in_batches: u64,
+}
+
+fn ages_in(index: &PackedSet<2>) -> impl Iterator<Item = (TimestampMs, u32)> {
+    index.iter().map(|([oldest, lane], [])| (TimestampMs(oldest), narrow(lane)))
+}
+
+fn merge_sorted<T: Ord>(
+    first: impl Iterator<Item = T>,
+    second: impl Iterator<Item = T>,
+) -> impl Iterator<Item = T> {
+    let mut first = first.peekable();
+    let mut second = second.peekable();
+    std::iter::from_fn(move || {
+        let lower = first.next_if(|item| second.peek().is_none_or(|other| item < other));
+        lower.or_else(|| second.next())
+    })
 }
 
 impl Default for Lanes {
@@ -224,12 +242,7 @@ impl Lanes {
 
     /// All lanes with visible messages, from `lane` on.
     pub(crate) fn visible_from(&self, lane: u32) -> impl Iterator<Item = u32> {
-        let mut regular = self.visible_lanes(false, lane).peekable();
-        let mut deferred = self.visible_lanes(true, lane).peekable();
-        std::iter::from_fn(move || {
-            let lower = regular.next_if(|lane| deferred.peek().is_none_or(|other| lane < other));
-            lower.or_else(|| deferred.next())
-        })
+        merge_sorted(self.visible_lanes(false, lane), self.visible_lanes(true, lane))
     }
 
     /// Number of lanes besides the default one.
@@ -254,12 +267,18 @@ impl Lanes {
 
     /// Lower bound of when the visible messages were enqueued.
     pub(crate) fn oldest(&self) -> Option<TimestampMs> {
-        self.active.by_age.first().map(|([oldest, _], [])| TimestampMs(oldest))
+        let firsts = [self.active.ready_by_age.first(), self.active.blocked_by_age.first()];
+        firsts.into_iter().flatten().map(|([oldest, _], [])| TimestampMs(oldest)).min()
     }
 
     /// Lanes with visible messages, by the lower bound of when these were enqueued.
     pub(crate) fn by_age(&self) -> impl Iterator<Item = (TimestampMs, u32)> {
-        self.active.by_age.iter().map(|([oldest, lane], [])| (TimestampMs(oldest), narrow(lane)))
+        merge_sorted(self.ready_by_age(), ages_in(&self.active.blocked_by_age))
+    }
+
+    /// As [`Self::by_age`], without the message groups that wait for an earlier message.
+    pub(crate) fn ready_by_age(&self) -> impl Iterator<Item = (TimestampMs, u32)> {
+        ages_in(&self.active.ready_by_age)
     }
 
     /// The first lane that has stale messages, or was not visited since a purge.
@@ -543,7 +562,11 @@ impl Lanes {
         update(&mut self.stale, |lane| lane.stale);
         let number = u64::from(lane);
         let by_age = |lane: LaneSummary| lane.oldest.map(|oldest| [oldest.0, number]);
-        self.active.by_age.replace(by_age(before), by_age(after));
+        let if_ready = |lane: LaneSummary| by_age(lane).filter(|_| lane.ready > 0);
+        self.active.ready_by_age.replace(if_ready(before), if_ready(after));
+        let if_blocked = |lane: LaneSummary| by_age(lane).filter(|_| lane.ready == 0);
+        self.active.blocked_by_age.replace(if_blocked(before), if_blocked(after));
+
         let by_number =
             |lane: LaneSummary| (lane.visible > 0).then_some([lane.is_deferred.into(), number]);
         self.active.by_number.replace(by_number(before), by_number(after));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tercet_admin::problem_list::ProblemKind;
 use tercet_machine::TimestampMs;
 use tercet_proto::admin::v1::Problem;
-use tercet_queue_core::limits::{MAX_HALF_MESSAGES_PER_QUEUE, MAX_RETENTION_S};
+use tercet_queue_core::limits::{MAX_HALF_MESSAGES_PER_QUEUE, MAX_RETENTION_S, RETENTION_PARTS};
 use tercet_queue_core::{
     QueueId, QueueMachine, QueueTotals, ReachedLimit, RedriveJob, RedriveState, TenantLoad,
 };
@@ -24,8 +24,6 @@ const MIN_WORK_S: u64 = 10 * 60;
 /// A message that has waited this long is one, however fast the others are consumed.
 const MAX_WAIT_S: u64 = 3_600;
 const DAY_S: u64 = 86_400;
-/// A message expires soon in the last of this many parts of its retention.
-const RETENTION_PARTS: u64 = 4;
 /// A tenant floods a queue with this many visible messages, if they are this share of all.
 const MIN_FLOOD_MESSAGES: u64 = 1_000;
 const MIN_FLOOD_PERCENT: u64 = 80;
