@@ -174,7 +174,11 @@ export function EndRetentionOverrideDialog({ queue, onClose }) {
   const { change, confirmationField } = useGuardedChange("queue/override/remove");
   const remove = (values) => change({ queue, tenant: "", name: "retention" }, values.confirmation);
   return html`
-    <${FormDialog} title="Shorten the retention of ${queue}" actions=${[["Remove", remove]]} onClose=${onClose}>
+    <${FormDialog}
+      title="Shorten the retention of ${queue}"
+      actions=${[["Remove", remove]]}
+      onClose=${onClose}
+    >
       <p>Without the override, the queue's own retention applies again.</p>
       ${confirmationField}
     <//>
@@ -202,7 +206,7 @@ function Dependents({ queue }) {
   return html`
     <p class="text-bad">
       It gets messages from ${sources}. Without it, those of SNS subscriptions are dropped or become
-      dead letters, and others wait at their source until they expire.
+      dead letters, and others wait at their source.
     </p>
   `;
 }

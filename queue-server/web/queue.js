@@ -42,9 +42,10 @@ function OverrideNote({ queue, details, override: { tenant, name, value, until_m
     : "until it is removed";
   const remove = () => post("queue/override/remove", { queue, tenant, name });
   const texts = { label: "Remove", description: `Remove the override of ${subject}` };
-  const button = name === "retention"
-    ? html`<${DialogButton} ...${texts} dialog=${EndRetentionOverrideDialog} queue=${queue} />`
-    : html`<${ActionButton} ...${texts} action=${remove} />`;
+  const button =
+    name === "retention"
+      ? html`<${DialogButton} ...${texts} dialog=${EndRetentionOverrideDialog} queue=${queue} />`
+      : html`<${ActionButton} ...${texts} action=${remove} />`;
   return html`<div class="note toolbar">
     <span class="grow">${`Override: ${subject} is ${value}, ${end}.`}</span>
     ${details.may_operate && button}

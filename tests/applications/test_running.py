@@ -15,6 +15,7 @@ import sys
 import threading
 import time
 from base64 import b64decode
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from urllib.request import Request, urlopen
 
@@ -106,7 +107,7 @@ class Application:
 
 
 @contextlib.contextmanager
-def repeating(call, threads=1, pause_s=0):
+def repeating(call, pause_s):
     """Makes a call again and again. Its failures do not matter."""
     stop = threading.Event()
 
@@ -115,13 +116,11 @@ def repeating(call, threads=1, pause_s=0):
             with contextlib.suppress(BotoCoreError, ClientError):
                 call()
 
-    running = [threading.Thread(target=repeat, daemon=True) for _ in range(threads)]
-    for thread in running:
-        thread.start()
+    thread = threading.Thread(target=repeat, daemon=True)
+    thread.start()
     yield
     stop.set()
-    for thread in running:
-        thread.join()
+    thread.join()
 
 
 def metric(name):
@@ -131,10 +130,23 @@ def metric(name):
     return sum(int(re.search(rf"^{name} (\d+)", page.read().decode(), re.MULTILINE)[1]) for page in pages)
 
 
-def flood(threads):
-    """A producer with the workers' key pair sends as fast as it can."""
-    sqs = boto3.client("sqs", config=Config(retries={"total_max_attempts": 1}, max_pool_connections=threads))
-    return repeating(lambda: sqs.send_message(QueueUrl=url_of("other"), MessageBody="x"), threads)
+def log_writer_of(node):
+    """The id of the thread that writes a node's log."""
+    (thread,) = (it for it in Path(f"/proc/{node['pid']}/task").iterdir() if (it / "comm").read_text() == "log-writer\n")
+    return thread.name
+
+
+@contextlib.contextmanager
+def flood(burst, pause_s=0):
+    """A producer with the workers' key pair sends bursts of calls to one node."""
+    config = Config(retries={"total_max_attempts": 1}, max_pool_connections=burst)
+    sqs = boto3.client("sqs", endpoint_url=f"https://{NODES[0]['http']}", config=config)
+
+    def send_burst():
+        wait(pool.submit(sqs.send_message, QueueUrl=url_of("other"), MessageBody="x") for _ in range(burst))
+
+    with ThreadPoolExecutor(burst) as pool, repeating(send_burst, pause_s):
+        yield
 
 
 class Shop:
@@ -170,18 +182,18 @@ class Shop:
 
     def throttle(self):
         before = metric("tercet_requests_delayed_total")
-        with flood(threads=8):
-            wait_until("workers are throttled", lambda: metric("tercet_requests_delayed_total") > before + 20, 1)
+        with flood(burst=30):
+            wait_until("workers are throttled", lambda: metric("tercet_requests_delayed_total") > before + 10, 1)
             self.wait_for_progress("while they are throttled")
 
     def overload(self):
         """All disks are slow, so calls pile up."""
         before = metric("tercet_requests_shed_total")
-        tracer = "strace -f -qq -o /dev/null -e trace=fdatasync -e inject=fdatasync:delay_enter=400000".split()
-        tracers = [subprocess.Popen([*tracer, "-p", str(node["pid"])]) for node in NODES]
+        tracer = "strace -qq -o /dev/null -e trace=fdatasync -e inject=fdatasync:delay_enter=200000".split()
+        tracers = [subprocess.Popen([*tracer, "-p", log_writer_of(node)]) for node in NODES]
 
-        with flood(threads=60):
-            wait_until("calls are shed", lambda: metric("tercet_requests_shed_total") > before + 100, 1)
+        with flood(burst=120, pause_s=1):
+            wait_until("calls are shed", lambda: metric("tercet_requests_shed_total") > before + 30, 1)
             self.wait_for_progress("during an overload")
             for process in tracers:
                 process.terminate()

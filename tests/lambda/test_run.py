@@ -195,7 +195,7 @@ class Run(Case):
                 if len(requests) == 3:
                     self.send_header("X-Amz-Function-Error", "Unhandled")
                 self.end_headers()
-                replies = {1: {"batchItemFailures": failures}, 4: {"errorType": "Error", "errorMessage": "thrown"}}
+                replies = {1: {"batchItemFailures": failures}, 4: {"errorMessage": "thrown"}}
                 self.wfile.write(json.dumps(replies.get(len(requests))).encode())
 
         service = self.enterContext(HTTPServer(("127.0.0.1", 0), Service))

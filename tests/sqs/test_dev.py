@@ -96,6 +96,15 @@ class Clock(Case):
         worker.result()
         self.assertEqual(len(set(handled) - {"start", "stop"}), 30)
 
+    def test_a_reset_empties_the_queue_that_a_waiting_worker_has_made(self):
+        url = create()
+        send(url, "old", DelaySeconds=900)
+        with ThreadPoolExecutor() as pool:
+            poll = pool.submit(receive, url, WaitTimeSeconds=20)
+            time.sleep(1)
+            control("reset")
+            self.assertEqual((poll.result(), counts(url)), ([], [0, 0, 0]))
+
     def test_a_waiting_long_poll_gets_what_becomes_due(self):
         url = create()
         send(url, "a", DelaySeconds=900)

@@ -62,12 +62,12 @@ impl HttpTarget {
 
     /// Posts JSON, and returns the response. It has no timeout.
     pub(crate) async fn post(&self, body: Bytes) -> Result<Response<Bytes>, String> {
-        self.try_send(Method::POST, body).await.map_err(|error| error.to_string())
+        self.try_send(Method::POST, body).await.map_err(|error| with_causes(&*error))
     }
 
     /// Gets the URL. It has no timeout.
     pub(crate) async fn get(&self) -> Result<Response<Bytes>, String> {
-        self.try_send(Method::GET, Bytes::new()).await.map_err(|error| error.to_string())
+        self.try_send(Method::GET, Bytes::new()).await.map_err(|error| with_causes(&*error))
     }
 
     /// The same with any method, and without the headers of the response.
@@ -76,7 +76,7 @@ impl HttpTarget {
         method: Method,
         body: Bytes,
     ) -> Result<(StatusCode, Bytes), String> {
-        let response = self.try_send(method, body).await.map_err(|error| error.to_string())?;
+        let response = self.try_send(method, body).await.map_err(|error| with_causes(&*error))?;
         Ok((response.status(), response.into_body()))
     }
 
@@ -97,7 +97,7 @@ impl HttpTarget {
 
     /// Opens a connection, and closes it again. It has no timeout.
     pub(crate) async fn probe(&self) -> Result<(), String> {
-        self.connect().await.map(drop).map_err(|error| error.to_string())
+        self.connect().await.map(drop).map_err(|error| with_causes(&*error))
     }
 
     async fn connect(&self) -> Result<Box<dyn Connection>, AnyError> {
@@ -116,6 +116,12 @@ trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Connection for T {}
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The errors of HTTP name a failure of TLS only in their causes.
+fn with_causes(error: &dyn std::error::Error) -> String {
+    let chain = std::iter::successors(Some(error), |&error| error.source());
+    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}
 
 async fn exchange(
     stream: Box<dyn Connection>,

@@ -10,7 +10,7 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tercet_admin::NodeKind;
-use tercet_proto::queue::v1::{Message, QueueAttributes};
+use tercet_proto::queue::v1::{Message, Override, QueueAttributes};
 
 use crate::error::BackupError;
 use crate::key::BackupKeys;
@@ -267,6 +267,8 @@ pub struct StoredMessage {
 pub struct QueueContents {
     /// Its settings.
     pub attributes: QueueAttributes,
+    /// What operators had overridden.
+    pub overrides: Vec<Override>,
     /// The messages of undecided transactions. They are not among `messages`.
     pub half_messages: u64,
     /// All that were not acknowledged, always in the same order. That is the order of delivery within a group.

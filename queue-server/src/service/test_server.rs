@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use tercet_machine::{RequestId, TimestampMs};
 use tercet_proto::admin::v1::{DeleteQuotaRequest, ListQuotasRequest, RevokeKeyRequest};
-use tercet_proto::queue::v1::{DeleteQueueRequest, DeleteTopicRequest, UnsubscribeRequest};
+use tercet_proto::queue::v1::{
+    CreateQueueRequest, DeleteQueueRequest, DeleteTopicRequest, QueueAttributes, UnsubscribeRequest,
+};
 use tercet_queue_core::{Command, QueueMachine};
 use tercet_replica::RaftGroup;
 use tercet_runtime::run_in_place;
@@ -15,6 +17,7 @@ use tokio::time::sleep;
 
 use self::workers::Workers;
 use crate::service::access::caller::{Caller, DEV_CALLER, Origin};
+use crate::service::convert::wire_attributes;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::messages::schedules::run_due_schedules;
 use crate::service::metrics::samples::sample_now;
@@ -85,9 +88,50 @@ async fn finish_due_work(service: &QueueService) {
     }
 }
 
-/// Deletes all topics, queues, quotas and key pairs, and sets the clock back to the real time.
-pub(crate) async fn reset(service: &QueueService) -> ServiceResult<()> {
+/// Deletes everything, and sets the clock back to the real time. Then `prepare` creates what a new server has.
+/// A queue for which a poll waits is created again too, because its worker would not survive its absence.
+pub(crate) async fn reset(
+    service: &QueueService,
+    prepare: impl AsyncFn() -> Result<(), String>,
+) -> Result<(), String> {
     let caller = &Caller::keyless(DEV_CALLER, Origin::LOCAL);
+    let polled = polled_queues(service);
+    delete_everything(service, caller).await.map_err(|error| error.to_string())?;
+    prepare().await?;
+
+    for request in polled {
+        let has_queue = |shard: &RaftGroup<QueueMachine>| {
+            shard.with_machine(|machine| machine.queue_id(&request.queue).is_some()) == Ok(true)
+        };
+        if !service.node().shards().iter().any(has_queue) {
+            service.call(caller, request).await.map_err(|error| error.to_string())?;
+        }
+    }
+    Ok(())
+}
+
+/// The requests that create the queues with a waiting poll, without their dead-letter queues.
+fn polled_queues(service: &QueueService) -> Vec<CreateQueueRequest> {
+    let mut requests = Vec::new();
+    for shard in service.node().shards() {
+        let statuses = shard.with_machine(|machine| {
+            machine.queue_names().filter_map(|(id, _)| machine.status(id)).collect::<Vec<_>>()
+        });
+
+        for status in statuses.unwrap_or_default() {
+            if service.waiters().has_any(shard.id(), status.queue) {
+                let attributes = Some(QueueAttributes {
+                    dead_letter: None,
+                    ..wire_attributes(&status.attributes)
+                });
+                requests.push(CreateQueueRequest { request: None, queue: status.name, attributes });
+            }
+        }
+    }
+    requests
+}
+
+async fn delete_everything(service: &QueueService, caller: &Caller) -> ServiceResult<()> {
     for shard in service.node().shards() {
         delete_topics(service, caller, &shard).await?;
         let names = |it: &QueueMachine| it.queue_names().map(|(_, name)| name.to_owned()).collect();

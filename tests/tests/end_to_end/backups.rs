@@ -433,6 +433,7 @@ async fn a_purged_queue_is_restored_under_another_name() {
         "1",
     ]);
     cluster.run_ok(&["queue", "send", "jobs", "one"]);
+    cluster.run_ok(&["queue", "override", "jobs", "--retention", "8d"]);
     cluster.run_ok(&["backup", "create", target]);
     client.purge_queue("orders").await.expect("purge");
 
@@ -457,6 +458,7 @@ async fn a_purged_queue_is_restored_under_another_name() {
     assert!(output_text(&restore("jobs", "jobs")).contains("tercet queue create dead"));
     cluster.run_ok(&["queue", "create", "dead"]);
     assert!(output_text(&restore("jobs", "jobs")).contains("restored 1 message of"));
+    assert_eq!(client.get_queue("jobs").await.expect("it exists").overrides[0].name, "retention");
     cluster.run_ok(&["queue", "redrive", "start", "jobs", "--to", "dead"]);
     cluster.run_ok(&["backup", "create", target]);
     assert!(output_text(&restore("orders", "empty")).contains("try an earlier backup"));

@@ -265,6 +265,24 @@ fn the_messages_of_a_paused_tenant_do_not_expire_in_silence() {
 }
 
 #[test]
+fn messages_that_wait_for_a_full_dead_letter_queue_are_explained_and_survive_a_cut() {
+    let server = DevServer::start(&[]);
+    let observer = Observer::of_test_server(&server);
+    observer.run_ok(&[
+        "queue create dead --max-messages 1",
+        "queue create orders --retention 1h --dead-letter-queue dead --dead-letter-after 3",
+        "queue send orders a b c",
+    ]);
+    observer.advance("3d");
+    let inspection = observer.run_ok(&["queue inspect orders"]);
+    assert!(inspection.contains("dead letters cannot move to dead"), "{inspection}");
+
+    observer.run_ok(&["queue cut dead orders --yes"]);
+    observer.advance("1d");
+    assert_eq!(observer.run_ok(&["queue receive orders -n 9 --ack --raw"]), "b\nc\n");
+}
+
+#[test]
 fn no_change_of_settings_deletes_a_rescued_backlog_without_asking() {
     let server = DevServer::start(&[]);
     let observer = Observer::of_test_server(&server);

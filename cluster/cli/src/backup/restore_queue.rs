@@ -9,7 +9,7 @@ use md5::{Digest as _, Md5};
 use serde::{Deserialize, Serialize};
 use tercet_admin::hex::to_hex;
 use tercet_backup::{Backup, BackupKeys, BackupName, ShardReader, StoredMessage};
-use tercet_client::{Client, GetQueueReply, NewMessage, QueueAttributes};
+use tercet_client::{Client, GetQueueReply, NewMessage, Override, QueueAttributes};
 use tercet_proto::Message as _;
 use tercet_proto::controls::{DELIVER_AT, UNIQUE_KEY, UNIQUE_MODE};
 use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
@@ -142,6 +142,10 @@ impl RestoreQueue {
                 create_queue(&client, name, source, contents.attributes.clone()).await?
             }
         };
+        if checkpoint.has_created_queue && checkpoint.sent == 0 {
+            restore_overrides(&client, name, contents.overrides).await?;
+        }
+
         let mut sender = Sender { client: &client, queue: name, checkpoint };
         sender.send_all(messages).await?;
         let count = sender.finish(&contents.attributes).await?;
@@ -230,6 +234,29 @@ async fn create_queue(
     }
 }
 
+/// A pause or a longer retention may be what has kept the messages.
+async fn restore_overrides(
+    client: &Client,
+    queue: &str,
+    mut overrides: Vec<Override>,
+) -> Result<(), Error> {
+    let now_ms = own_time_ms();
+    overrides.retain(|it| it.until_ms == 0 || it.until_ms > now_ms);
+    if overrides.is_empty() {
+        return Ok(());
+    }
+
+    for change in &mut overrides {
+        let left_ms = std::mem::take(&mut change.until_ms).saturating_sub(now_ms);
+        change.duration_s = u32::try_from(left_ms.div_ceil(1_000)).unwrap_or(u32::MAX);
+    }
+    client.change_overrides(queue, overrides).await.map_err(Error::queue(queue))?;
+    note(&format!(
+        "the queue has its overrides again, which may pause it; see: tercet queue override {queue}"
+    ));
+    Ok(())
+}
+
 /// Fills the target.
 struct Sender<'a> {
     client: &'a Client,
@@ -298,7 +325,8 @@ impl Sender<'_> {
 
     fn interrupted_by(&self, error: tercet_client::Error) -> Error {
         Error::Other(format!(
-            "{}; when that is cured, run this command again",
+            "{}; the queue must accept up to {MAX_MESSAGES_PER_CALL} messages at once; when that is cured, run this \
+             command again",
             Error::queue(self.queue)(error)
         ))
     }

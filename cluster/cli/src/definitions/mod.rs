@@ -97,7 +97,7 @@ pub(crate) async fn apply(options: &CommonOptions, apply: ApplyOptions) -> Resul
     if deletions > 0 {
         losses::warn(&losses?);
         apply.confirmation.confirm(&format!(
-            "Delete {deletions} of them? The messages of a queue are deleted with it."
+            "Delete {deletions} of the listed resources? The messages of a queue are deleted with it."
         ))?;
     } else {
         losses::confirm(apply.confirmation, &losses?)?;

@@ -67,7 +67,7 @@ pub(super) async fn deletion_warning(options: &CommonOptions, queue: &str) -> Op
     (!flows.is_empty()).then(|| {
         format!(
             "queue {queue} gets messages from {}. Without it, those of SNS subscriptions are dropped or \
-             become dead letters, and others wait at their source until they expire; see: tercet queue inflows {queue}",
+             become dead letters, and others wait at their source; see: tercet queue inflows {queue}",
             first_sources(&flows)
         )
     })

@@ -51,6 +51,7 @@ pub(super) async fn inspect(client: &Client, output: Output, queue: &str) -> Res
         let json = |records: &[Record]| Value::from_iter(records.iter().map(Record::json));
         let record = summary
             .with("waits", Value::from_iter(reply.waits.iter().map(wait_json)))
+            .with("dead_letter_blocked", counts.dead_letter_blocked)
             .with("reached_limits", Value::from_iter(reply.reached_limits.clone()))
             .with("blocked_groups", json(&groups))
             .with("consumers", json(&consumers))
@@ -60,11 +61,21 @@ pub(super) async fn inspect(client: &Client, output: Output, queue: &str) -> Res
         return Ok(());
     }
     output.details(&summary);
-    warn_of_short_retention(queue, &counts.attributes.unwrap_or_default());
+    let attributes = counts.attributes.unwrap_or_default();
+    warn_of_short_retention(queue, &attributes);
     for limit in &reply.reached_limits {
         out(&format!("\nA limit was reached in the last 30 seconds: {}", printable(limit)));
     }
-    let waits: Vec<String> = reply.waits.iter().map(|wait| printable(&wait.text)).collect();
+
+    let mut waits: Vec<String> = reply.waits.iter().map(|wait| printable(&wait.text)).collect();
+    if let Some(policy) = attributes.dead_letter.filter(|_| !counts.dead_letter_blocked.is_empty())
+    {
+        waits.push(format!(
+            "dead letters cannot move to {}: {}",
+            policy.queue, counts.dead_letter_blocked
+        ));
+    }
+
     let of_sample =
         if reply.tenants_sampled { " (of a sample, so the counts may be too low)" } else { "" };
     for (title, text) in [

@@ -202,7 +202,10 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
         QueueCommand::Inspect { queue } => inspect::inspect(&client, output, &queue).await?,
         QueueCommand::Inflows { queue } => inflows::list(options, &queue).await?,
         QueueCommand::Cut { queue, source, confirmation } => {
-            confirmation.confirm(&format!("End the flow from {source} into {queue}? A subscription loses its waiting messages."))?;
+            confirmation.confirm(&format!(
+                "End the flow from {source} into {queue}? A subscription loses its waiting messages. A queue deletes \
+                 what expires from now on; if its dead letters are stuck, its retention is raised to 15 days."
+            ))?;
             inflows::cut(options, queue, source).await?;
         }
         QueueCommand::Override(change) => overrides::change(&client, output, change).await?,
@@ -301,8 +304,8 @@ async fn update(
         ));
     } else if is_overridable {
         note(&format!(
-            "Terraform or `tercet apply` may set this back; during an incident use: tercet queue \
-             override {queue}"
+            "Terraform or `tercet apply` may set this back; during an incident give these options to: \
+             tercet queue override {queue}"
         ));
     }
     Ok(())

@@ -95,7 +95,7 @@ fn outcome_of(response: Response<Bytes>) -> Result<Bytes, String> {
 
     let json: Value = serde_json::from_slice(&body).unwrap_or_default();
     if head.headers.contains_key("x-amz-function-error")
-        || (json["errorType"].is_string() && json["errorMessage"].is_string())
+        || json["errorMessage"].is_string()
         || body.starts_with(b"Task timed out after")
     {
         return Err(format!("it has reported an error: {:.300}", String::from_utf8_lossy(&body)));

@@ -17,7 +17,7 @@ use tercet_replica::{open_backup_rows, verify_backup_files};
 use crate::restore::shard_backup;
 use crate::service::access::cluster_key::ClusterKeys;
 use crate::service::access::data_keys::DataKeys;
-use crate::service::convert::{stored_message, wire_attributes};
+use crate::service::convert::{stored_message, wire_attributes, wire_override};
 
 type Rows = Box<dyn RowSource + Send + Sync>;
 
@@ -59,6 +59,7 @@ impl ShardReader for StoredShards {
                 {
                     return Ok(QueueContents {
                         attributes: wire_attributes(&status.attributes),
+                        overrides: status.attributes.overrides.iter().map(wire_override).collect(),
                         half_messages: status.counts.half,
                         messages: Box::new(Messages::new(machine, rows, keys, status.queue)?),
                     });

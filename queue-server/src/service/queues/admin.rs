@@ -358,7 +358,7 @@ async fn preview_change(
     if dropped.count > 0 {
         let bound = if dropped.is_lower_bound { "at least " } else { "" };
         losses.push(format!(
-            "{bound}{} of its messages, which have outlived the retention",
+            "{bound}{} of its messages, which are past the retention or near its end",
             dropped.count
         ));
     } else if dropped.is_lower_bound {

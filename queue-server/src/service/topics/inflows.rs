@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use tercet_machine::RequestId;
+use tercet_machine::{RequestId, TimestampMs};
 use tercet_proto::queue::v1::*;
+use tercet_queue_core::limits::MAX_RETENTION_S;
 use tercet_queue_core::{
-    AttributeChanges, Command, Flow, QueueId, QueueMachine, RedriveJob, RedriveState, Schedule,
-    SubscriptionChanges, TopicCommand,
+    AttributeChanges, Command, Control, Flow, Override, QueueId, QueueMachine, RedriveJob,
+    RedriveState, Schedule, SubscriptionChanges, TopicCommand,
 };
 
 use crate::service::access::flows::Rights;
@@ -42,7 +43,9 @@ pub(in crate::service) async fn list_inflows_in(
     let limit = page_limit(call.limit)?;
     let rights = Rights::of(service.node());
     let inflows = shard.read(|view| match call.creator.as_str() {
-        "" => leading_into(view.machine, rights, &call.queue).map(|(inflow, _)| inflow).collect(),
+        "" => leading_into(view.machine, rights, &call.queue, view.now)
+            .map(|(inflow, _)| inflow)
+            .collect(),
         creator => made_by(view.machine, rights, creator),
     });
     let (inflows, next) = page(inflows.await?, |inflow| &inflow.source, (&call.after, limit));
@@ -127,12 +130,13 @@ fn leading_into<'a>(
     machine: &'a QueueMachine,
     rights: Rights<'a>,
     queue: &'a str,
+    now: TimestampMs,
 ) -> impl Iterator<Item = (Inflow, Command)> {
     let flows = machine.flows().filter(move |(_, flow)| flow.targets().any(|it| it == queue));
     let flows = flows.map(move |(id, flow)| {
         (
             to_wire(&flow, rights, flow.endpoint != Some(queue)),
-            command_to_end(machine, id, &flow, queue),
+            command_to_end(machine, id, &flow, queue, now),
         )
     });
     let redrives = machine.queue_names().filter_map(move |(id, name)| {
@@ -145,9 +149,26 @@ fn leading_into<'a>(
 }
 
 /// The command after which the flow out of the queue `id` no longer leads into `target`.
-fn command_to_end(machine: &QueueMachine, id: QueueId, flow: &Flow<'_>, target: &str) -> Command {
+fn command_to_end(
+    machine: &QueueMachine,
+    id: QueueId,
+    flow: &Flow<'_>,
+    target: &str,
+    now: TimestampMs,
+) -> Command {
     let Some(name) = flow.subscription else {
-        let changes = AttributeChanges { dead_letter: Some(None), ..AttributeChanges::default() };
+        let mut changes =
+            AttributeChanges { dead_letter: Some(None), ..AttributeChanges::default() };
+        // Those that wait for `target` may be past the retention, and their owner has not agreed to lose them.
+        if machine.status(id).is_some_and(|status| status.dead_letter_blocked.is_some()) {
+            let control = Control::Retention(MAX_RETENTION_S);
+            changes.overrides.push(Override {
+                tenant: String::new(),
+                control,
+                until: None,
+                since: now,
+            });
+        }
         return Command::SetQueueAttributes { name: flow.source.to_owned(), changes };
     };
     // A subscription that was removed still delivers what it has, and can no longer be changed.
@@ -185,8 +206,8 @@ pub(in crate::service) async fn cut_inflow_in(
     };
     let rights = Rights::of(leader.service.node());
     let commands = leader.shard.read(|view| {
-        let named =
-            leading_into(view.machine, rights, &queue).filter(|(it, _)| it.source == source);
+        let named = leading_into(view.machine, rights, &queue, view.now)
+            .filter(|(it, _)| it.source == source);
         named.map(|(_, command)| command).collect::<Vec<_>>()
     });
     let mut cut = 0;

@@ -43,7 +43,7 @@ fn workers_keep_running_through_throttling_overload_a_deployment_and_a_rolling_r
         report_skip("the overload of the running applications needs strace, and root");
     }
 
-    run_behind_haproxy(&mut test, &["--queue-flag=--key-rate=20"]);
+    run_behind_haproxy(&mut test, &["--queue-flag=--key-rate=60"]);
 }
 
 #[test]
