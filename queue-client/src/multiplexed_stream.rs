@@ -40,7 +40,7 @@ impl MultiplexedStream {
         Ok(Self { calls, pending })
     }
 
-    /// Whether the stream has ended.
+    /// Whether the stream takes no more calls.
     pub(crate) fn is_broken(&self) -> bool {
         self.pending.0.lock().is_broken
     }
@@ -76,11 +76,24 @@ impl MultiplexedStream {
             }
         }
         match timeout_at(until, reply_receiver).await {
-            Ok(Ok(Ok(Reply::Failure(failure)))) => Err(outcome::status_of(&failure)),
+            Ok(Ok(Ok(Reply::Failure(failure)))) => {
+                Err(self.on_failure(outcome::status_of(&failure)))
+            }
             Ok(Ok(reply)) => reply,
             Ok(Err(_)) => Err(outcome::unknown("the stream has ended", Hint::default())),
             Err(_) => Err(outcome::unknown("no answer in time", Hint::default())),
         }
+    }
+
+    /// A stream outlives the credentials with which it was opened, and their file may have newer ones by now.
+    /// So the call is repeated on a new stream. Without newer ones, the node refuses to open that.
+    fn on_failure(&self, status: Status) -> Status {
+        if status.code() != Code::Unauthenticated {
+            return status;
+        }
+
+        self.pending.0.lock().is_broken = true;
+        outcome::not_applied(status.message(), Hint::default())
     }
 }
 

@@ -17,7 +17,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 sys.dont_write_bytecode = True
-from control_plane import KUBERNETES, ROOT, run, run_isolated, start, start_api_server  # noqa: E402
+from control_plane import KUBERNETES, ROOT, run, run_isolated, start, start_api_server, wait_for  # noqa: E402
 
 ISSUER = "https://kubernetes.default.svc:6443"
 ENDPOINT = "http://127.0.0.1:7201"
@@ -108,6 +108,10 @@ def check_sdks(work):
     node.stdin.close()
 
 
+def acknowledged():
+    return json.loads(tercet("queue", "describe", "orders", "-o", "json"))["acked"]
+
+
 def check_lambda_handler(work):
     """`tercet run`, and so the Rust client, has only the variables of a pod, and follows the token's file."""
     (work / "orders.py").write_text("def handler(event, _):\n    print(*(it['body'] for it in event['Records']), flush=True)\n")
@@ -119,8 +123,10 @@ def check_lambda_handler(work):
     runner = subprocess.Popen(["timeout", "90", *command], stdout=subprocess.PIPE, text=True)
     run("kubectl", "create", "serviceaccount", "runner", "--namespace=shop")
     for body in ["first", "second"]:
+        before = acknowledged()
         tercet("queue", "send", "orders", body)
         assert any(body in line for line in runner.stdout)
+        wait_for("the message is deleted", lambda: acknowledged() > before, 30)
         (work / "token").write_text(new_token("runner"))
         time.sleep(2)
         tercet("role", "end-sessions", "orders")
