@@ -12,7 +12,6 @@ mod config;
 mod identity;
 mod issuer;
 mod signatures;
-mod token_sessions;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +23,6 @@ use tercet_telemetry::{AuditEvent, AuditKind};
 pub use self::config::IssuerConfig;
 pub(crate) use self::identity::Identity;
 pub(crate) use self::issuer::{Issuer, SignInCode};
-pub(crate) use self::token_sessions::TokenSessions;
 use crate::service::{KeyError, KeyRing, Origin, RateLimits, SessionCredentials};
 
 /// Exchanges of one address in a second, at one node.

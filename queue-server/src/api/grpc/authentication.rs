@@ -25,13 +25,14 @@ use tracing::Instrument as _;
 use super::response_buffer;
 use super::routing::{Audience, Routing};
 use super::services::{ADMIN_SERVICES, GrpcServices};
+use super::token_sessions::TokenSessions;
 use crate::api::budget::{ApiBudgets, message_error_status, reserve_response};
 use crate::api::limits::{
     GRPC_BODY_TIMEOUT, GRPC_CALL_BYTES, GRPC_CALL_TIMEOUT, GRPC_STREAM_BYTES,
     GRPC_STREAM_WINDOW_BYTES, MAX_GRPC_ANONYMOUS_BYTES_PER_CONNECTION,
     MAX_GRPC_ANONYMOUS_REQUEST_BYTES,
 };
-use crate::oidc::{Federation, TokenSessions};
+use crate::oidc::Federation;
 use crate::service::{Caller, KeyRing, Origin, ServiceError, ServiceRefusal, ServiceResult};
 
 /// The only service that needs no key pair. It reveals nothing about queues, keys or nodes.
@@ -116,7 +117,7 @@ impl CallAuthentication {
             (_, Some(given)) => match &self.token_sessions {
                 // The exchange logs its failures itself.
                 Some(sessions) if given.id().starts_with(ROLE_PREFIX) => {
-                    Ok(sessions.authenticate(origin, given).boxed().await?)
+                    Ok(sessions.authenticate(&self.keys, origin, given).boxed().await?)
                 }
                 _ => self.keys.authenticate_secret(origin, given).map_err(ServiceError::from),
             },

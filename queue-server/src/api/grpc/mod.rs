@@ -15,6 +15,7 @@ mod replies;
 mod response_buffer;
 mod routing;
 mod services;
+mod token_sessions;
 
 pub(crate) use authentication::CallAuthentication;
 pub(crate) use listen::serve_grpc;

@@ -340,8 +340,7 @@ mod tests {
             }
         }
 
-        let file =
-            concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/applications/temporary-errors.json");
+        let file = "../tests/applications/temporary-errors.json";
         let recorded: Value =
             serde_json::from_slice(&std::fs::read(file).expect("the file")).expect("JSON");
         let responses = Value::from(responses);

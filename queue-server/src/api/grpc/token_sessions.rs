@@ -11,8 +11,8 @@ use sha2::{Digest as _, Sha256};
 use tercet_proto::credentials::Credentials;
 use tokio::time::Instant;
 
-use super::{Federation, OidcError};
-use crate::service::{Caller, Origin, ServiceError, ServiceRefusal, ServiceResult};
+use crate::oidc::{Federation, OidcError};
+use crate::service::{Caller, KeyRing, Origin, ServiceError, ServiceRefusal, ServiceResult};
 
 /// After this time a token is verified again. A stream that is open keeps its session until that ends.
 const REUSE_TIME: Duration = Duration::from_secs(30);
@@ -20,26 +20,26 @@ const REUSE_TIME: Duration = Duration::from_secs(30);
 const MAX_SESSIONS: NonZeroUsize = NonZeroUsize::new(10_000).expect("it is not zero");
 
 /// The recent sessions of this node.
-pub(crate) struct TokenSessions {
+pub(super) struct TokenSessions {
     federation: Arc<Federation>,
     /// Each session and its beginning, by the hash of its role and its token.
     recent: Mutex<LruCache<[u8; 32], (Credentials, Instant)>>,
 }
 
 impl TokenSessions {
-    pub(crate) fn new(federation: Arc<Federation>) -> Self {
+    pub(super) fn new(federation: Arc<Federation>) -> Self {
         Self { federation, recent: Mutex::new(LruCache::sparse(MAX_SESSIONS)) }
     }
 
     /// `given` has the id of a role, and a token as its secret.
     ///
     /// Refuses: `KeyWrong`. Errors: `NotApplied` if the token cannot be checked now.
-    pub(crate) async fn authenticate(
+    pub(super) async fn authenticate(
         &self,
+        keys: &Arc<KeyRing>,
         origin: Origin,
         given: &Credentials,
     ) -> ServiceResult<Caller> {
-        let keys = &self.federation.keys;
         let hash = Sha256::digest(given.header()).into();
         let recent = self.recent.lock().get(&hash).cloned();
         if let Some((session, began)) = recent
