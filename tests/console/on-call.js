@@ -277,6 +277,24 @@ async function showsCountsToAReader() {
   await page.unrouteAll({ behavior: "ignoreErrors" });
 }
 
+async function asksBeforeAChangeDeletesMessages() {
+  const backlog = await createQueue("backlog");
+  await send(backlog, "old");
+  // Then it is in the last quarter of the shortest retention.
+  await page.waitForTimeout(47_000);
+
+  await open("queue", "backlog");
+  await expectHeading("backlog");
+  await press("Edit");
+  await submit("Save", { Retention: "60" });
+  await dialog.getByText("deletes 1 of its messages").waitFor();
+  assert.equal((await counts(backlog)).MessageRetentionPeriod, "345600");
+
+  await submit("Save", { "Type the queue's name": "backlog" });
+  await dialog.waitFor({ state: "detached" });
+  assert.equal((await counts(backlog)).MessageRetentionPeriod, "60");
+}
+
 await runSteps([
   isCalmAtFirst,
   findsAndFreesAPoisonMessage,
@@ -286,4 +304,5 @@ await runSteps([
   findsAMessageAndClearsTenants,
   showsSchedulesOnAPhone,
   showsCountsToAReader,
+  asksBeforeAChangeDeletesMessages,
 ]);
