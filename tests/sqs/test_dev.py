@@ -96,14 +96,17 @@ class Clock(Case):
         worker.result()
         self.assertEqual(len(set(handled) - {"start", "stop"}), 30)
 
-    def test_a_reset_empties_the_queue_that_a_waiting_worker_has_made(self):
+    def test_a_worker_that_has_made_its_own_queue_finds_it_empty_after_a_reset(self):
         url = create()
-        send(url, "old", DelaySeconds=900)
-        with ThreadPoolExecutor() as pool:
-            poll = pool.submit(receive, url, WaitTimeSeconds=20)
-            time.sleep(1)
+        send(url, "old")
+        receive_one(url)
+        for _ in range(2):
             control("reset")
-            self.assertEqual((poll.result(), counts(url)), ([], [0, 0, 0]))
+            self.assertNotIn(url, sqs.list_queues()["QueueUrls"])
+            self.assertEqual(counts(url), [0, 0, 0])
+
+        sqs.delete_queue(QueueUrl=url)
+        self.assertRaises(sqs.exceptions.QueueDoesNotExist, send, url, "new")
 
     def test_a_waiting_long_poll_gets_what_becomes_due(self):
         url = create()

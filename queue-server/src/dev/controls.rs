@@ -84,9 +84,9 @@ impl Controls {
         prepare: impl AsyncFn() -> Result<(), String>,
     ) -> Result<(), Answer> {
         let failed = |reason: String| error(StatusCode::INTERNAL_SERVER_ERROR, &reason);
-        service::reset(service, prepare).await.map_err(failed)?;
+        service::reset(service).await.map_err(|reason| failed(reason.to_string()))?;
         self.chaos.iter().for_each(|chaos| chaos.restart());
-        Ok(())
+        prepare().await.map_err(failed)
     }
 }
 

@@ -88,50 +88,46 @@ async fn finish_due_work(service: &QueueService) {
     }
 }
 
-/// Deletes everything, and sets the clock back to the real time. Then `prepare` creates what a new server has.
-/// A queue for which a poll waits is created again too, because its worker would not survive its absence.
-pub(crate) async fn reset(
-    service: &QueueService,
-    prepare: impl AsyncFn() -> Result<(), String>,
-) -> Result<(), String> {
-    let caller = &Caller::keyless(DEV_CALLER, Origin::LOCAL);
-    let polled = polled_queues(service);
-    delete_everything(service, caller).await.map_err(|error| error.to_string())?;
-    prepare().await?;
+/// Creates a queue again that had consumers before a reset, because a program still has its URL. A worker
+/// that has made its own queue, as Celery does, would not survive its absence.
+pub(crate) async fn restore_after_reset(service: &QueueService, queue: &str) -> ServiceResult<()> {
+    // Other calls wait until the queue exists.
+    let mut consumed = service.resets().consumed_queues.lock().await;
+    let attributes = consumed.on_use(queue);
+    let has_queue = |shard: &RaftGroup<QueueMachine>| {
+        shard.with_machine(|machine| machine.queue_id(queue).is_some()) == Ok(true)
+    };
 
-    for request in polled {
-        let has_queue = |shard: &RaftGroup<QueueMachine>| {
-            shard.with_machine(|machine| machine.queue_id(&request.queue).is_some()) == Ok(true)
-        };
-        if !service.node().shards().iter().any(has_queue) {
-            service.call(caller, request).await.map_err(|error| error.to_string())?;
-        }
+    if attributes.is_some() && !service.node().shards().iter().any(has_queue) {
+        let request = CreateQueueRequest { request: None, queue: queue.to_owned(), attributes };
+        service.call(&Caller::keyless(DEV_CALLER, Origin::LOCAL), request).await?;
     }
     Ok(())
 }
 
-/// The requests that create the queues with a waiting poll, without their dead-letter queues.
-fn polled_queues(service: &QueueService) -> Vec<CreateQueueRequest> {
-    let mut requests = Vec::new();
+/// The queues that have or had a consumer, and their attributes without the dead-letter queue.
+fn consumed_queues(service: &QueueService) -> Vec<(String, QueueAttributes)> {
+    let mut queues = Vec::new();
     for shard in service.node().shards() {
         let statuses = shard.with_machine(|machine| {
             machine.queue_names().filter_map(|(id, _)| machine.status(id)).collect::<Vec<_>>()
         });
 
         for status in statuses.unwrap_or_default() {
-            if service.waiters().has_any(shard.id(), status.queue) {
-                let attributes = Some(QueueAttributes {
-                    dead_letter: None,
-                    ..wire_attributes(&status.attributes)
-                });
-                requests.push(CreateQueueRequest { request: None, queue: status.name, attributes });
+            if status.totals.received > 0 || service.waiters().has_any(shard.id(), status.queue) {
+                let attributes =
+                    QueueAttributes { dead_letter: None, ..wire_attributes(&status.attributes) };
+                queues.push((status.name, attributes));
             }
         }
     }
-    requests
+    queues
 }
 
-async fn delete_everything(service: &QueueService, caller: &Caller) -> ServiceResult<()> {
+/// Deletes all topics, queues, quotas and key pairs, and sets the clock back to the real time.
+pub(crate) async fn reset(service: &QueueService) -> ServiceResult<()> {
+    let caller = &Caller::keyless(DEV_CALLER, Origin::LOCAL);
+    let consumed = consumed_queues(service);
     for shard in service.node().shards() {
         delete_topics(service, caller, &shard).await?;
         let names = |it: &QueueMachine| it.queue_names().map(|(_, name)| name.to_owned()).collect();
@@ -150,6 +146,8 @@ async fn delete_everything(service: &QueueService, caller: &Caller) -> ServiceRe
     for id in ids {
         service.call(caller, RevokeKeyRequest { id }).await?;
     }
+
+    service.resets().consumed_queues.lock().await.on_reset(consumed);
     service.duplicates().iter().for_each(|duplicates| duplicates.restart());
     service.node().replica().clock().set_advance_ms(0);
     directory.catch_up_with_clock().await;

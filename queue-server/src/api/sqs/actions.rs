@@ -77,6 +77,10 @@ macro_rules! action {
             let url = params.queue_url.take();
             let queue = $call.queue_name(url.as_deref())?;
             $call.authorize($permission, queue)?;
+            if $call.earlier_resets > 0 {
+                $crate::service::restore_after_reset($call.service, queue).boxed().await?;
+            }
+
             let error = match $call.$method(queue, params).await {
                 Ok(result) => return Ok($call.encode(&result)),
                 Err(error) => error,
