@@ -187,6 +187,13 @@ impl<M: Machine> RaftGroup<M> {
         self.check_known_space()
     }
 
+    /// The bytes that this node can still store before it refuses new data.
+    #[must_use]
+    pub fn usable_disk_bytes(&self) -> u64 {
+        let space = self.0.health.disk.space();
+        space.free_bytes.saturating_sub(space.reserve_bytes)
+    }
+
     fn check_known_space(&self) -> Result<(), ShardError> {
         let state = &self.0.health;
         let is_full_here = state.disk.space().is_nearly_full();
@@ -377,15 +384,19 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
 
 /// Whether calls for the shard can succeed on this node now.
 fn has_working_leader<M: Machine>(shard: &RaftGroup<M>, status: &ShardStatus) -> bool {
+    // If all disks are slow, the lease lapses between two commits. No other node would serve better then.
+    let is_committing = shard.0.health.pessimistic() != DiskHealth::Healthy
+        && status.applied > shard.0.health.findings.lock().served_up_to;
+
     let is_working = match shard.leader() {
         Some(leader) if leader.node == shard.0.node => {
             !status.health.is_stalled
                 && shard.0.clock.is_running()
-                && shard.0.leadership.has_lease(&shard.0.raft)
+                && (is_committing || shard.0.leadership.has_lease(&shard.0.raft))
         }
         Some(leader) => {
             !shard.0.transport.is_link_broken(&leader.address)
-                && shard.0.health.of_leader(leader.node) == LeaderHealth::Working
+                && (is_committing || shard.0.health.of_leader(leader.node) == LeaderHealth::Working)
         }
         None => false,
     };

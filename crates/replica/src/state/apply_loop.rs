@@ -247,7 +247,7 @@ impl RowSnapshotBuilder {
         let flush = move || {
             let relocation = if upto > relocated { rows.relocate_bodies(upto) } else { Ok(()) };
             match relocation.and_then(|()| rows.checkpoint()) {
-                Err(_) if rows.damage().is_some() => Ok(None),
+                Err(_) if rows.damage().is_some() || rows.latent_damage().is_some() => Ok(None),
                 flushed => flushed.map(Some).map_err(io::Error::other),
             }
         };

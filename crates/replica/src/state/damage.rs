@@ -1,7 +1,8 @@
 //! Whether the rows of a replica are damaged. Such a replica halts, and gets a snapshot from another one
 //! (see `shard::halt`).
 //!
-//! Damage is *latent* while only the checksum of a whole file shows it. Each read has a checksum of its own,
+//! Damage is *latent* while only a checkpoint or the checksum of a whole file shows it.
+//! Each read has a checksum of its own,
 //! so such a replica can still serve, and does so if no other one is intact (see `shard::repair`).
 
 use std::collections::BTreeMap;

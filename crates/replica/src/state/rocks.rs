@@ -35,7 +35,7 @@ use tercet_machine::{
 use super::bodies::{BodyIndexEntry, EntrySlices};
 use super::body_relocation::{read_log_body, relocate, store_bodies};
 use super::compaction::{BLOB_BYTES, body_property, compact_dead};
-use super::damage::{Damage, corruption, shows_damage};
+use super::damage::{Damage, corruption, is_corruption, shows_damage};
 use super::engine::{Footprint, Position, RowEngine, RowScrub, read_position};
 use super::flush::{Flusher, RowStore, WriteState};
 use super::memtable::{BodyState, Memtables};
@@ -225,6 +225,28 @@ impl RocksRows {
         let swap = || std::mem::replace(&mut *self.store.db.write(), Arc::new(db));
         drop(self.store.memtables.forget_gaps(swap));
         self.store.write_lock.lock().live_bytes.set(0);
+    }
+
+    /// A checkpoint with all commits, and the folder of its database.
+    ///
+    /// An open database never reads its manifest again, so damage that only a checkpoint shows is latent.
+    fn verified_checkpoint(&self) -> Result<(PathBuf, Position, SnapshotData), StoreFailure> {
+        self.check_intact()?;
+        self.flusher.flush()?;
+
+        let checkpoint = self.store.read(|db| match self.checkpoint_of(db) {
+            Ok((position, data)) => Ok((db.path().to_owned(), position, data)),
+            Err(failure) => {
+                if is_corruption(&failure) {
+                    self.store.report_damage_in(db.path(), None, &failure);
+                }
+                Err(failure)
+            }
+        })?;
+
+        // The rows may have been discarded meanwhile.
+        self.check_intact()?;
+        Ok(checkpoint)
     }
 
     /// Makes a checkpoint of `db`, and verifies its manifest.
@@ -484,10 +506,8 @@ impl RowEngine for RocksRows {
 
     fn scrub(&self) -> Result<RowScrub, StoreFailure> {
         // Only the manifest of a checkpoint is at rest. The checkpoint would pin its files, so it is not kept.
-        let (db_dir, files) = self.with_flushed(|db| {
-            let (_, copy) = self.checkpoint_of(db)?;
-            Ok((db.path().to_owned(), copy.stored_files()?))
-        })?;
+        let (db_dir, _, copy) = self.verified_checkpoint()?;
+        let files = copy.stored_files()?;
 
         let store = Arc::downgrade(&self.store);
         let steps = files.into_iter();
@@ -497,7 +517,7 @@ impl RowEngine for RocksRows {
     }
 
     fn checkpoint(&self) -> Result<(Position, SnapshotData), StoreFailure> {
-        let (position, data) = self.with_flushed(|db| self.checkpoint_of(db))?;
+        let (_, position, data) = self.verified_checkpoint()?;
         self.position_file.advance(&position)?;
         Ok((position, data))
     }

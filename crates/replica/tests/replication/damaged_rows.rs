@@ -124,9 +124,18 @@ async fn exports_backup(cluster: &LoopbackCluster, node: u64) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_that_finds_all_replicas_damaged_leaves_one_serving() {
+    one_serves_after_damage_to_each(BLOB).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_to_all_manifests_leaves_one_replica_serving() {
+    one_serves_after_damage_to_each("MANIFEST").await;
+}
+
+async fn one_serves_after_damage_to_each(kind: &str) {
     let cluster = start().await;
     for node in 1..=3 {
-        flip_bits(&cluster, node, BLOB, 52);
+        flip_bits(&cluster, node, kind, 52);
     }
     for node in 1..=3 {
         assert!(!exports_backup(&cluster, node).await);
