@@ -74,6 +74,11 @@ def job(task):
     work("celery", task.request.properties["delivery_info"]["sqs_message"])
 
 
+def new_client():
+    """A client has a quota of 35 retries. Workers that shared one would use it up when a node with their polls dies."""
+    return boto3.client("sqs", config=Config(retries=RETRIES))
+
+
 def consume(sqs, url, stop):
     while not stop.is_set():
         reply = sqs.receive_message(QueueUrl=url, WaitTimeSeconds=2, AttributeNames=["All"])
@@ -167,7 +172,7 @@ def check_schedule(sqs, first_due_s):
 
 def main():
     RESULTS.write_text("")
-    sqs = boto3.client("sqs", config=Config(retries=RETRIES, max_pool_connections=BOTO3_WORKERS))
+    sqs = new_client()
     url = sqs.create_queue(
         QueueName="celery",
         Attributes={"VisibilityTimeout": str(VISIBILITY_TIMEOUT_S)},
@@ -179,7 +184,7 @@ def main():
     celery_workers, stop = {}, threading.Event()
     with ThreadPoolExecutor(BOTO3_WORKERS) as pool:
         try:
-            produce(celery_workers, lambda: pool.submit(consume, sqs, url, stop))
+            produce(celery_workers, lambda: pool.submit(consume, new_client(), url, stop))
         finally:
             stop.set()
             for worker in celery_workers.values():
