@@ -107,10 +107,13 @@ impl QueueFacts {
         let is_large_and_old = visible >= MIN_FLOOD_MESSAGES && waited_s >= PATIENCE_S;
         let needs_tenants = is_large_and_old || (visible > 0 && !paused_tenants.is_empty());
         let inspection = needs_tenants.then(|| machine.inspect(view.rows, id).ok()).flatten();
+        // The owner has asked for their end, but not for a pause that brings it about.
+        let has_time_to_live = attributes.drop_expired && !attributes.is_paused;
         let oldest = machine.oldest_unconsumed(view.rows, id).ok().flatten();
         let expiry = match oldest {
             // Such messages are not lost. They become a problem of the dead-letter queue.
             _ if machine.keeps_expired_messages(id) => None,
+            _ if has_time_to_live => None,
             Some(enqueued) => machine.expiry(id, enqueued),
             None => None,
         };
@@ -124,7 +127,7 @@ impl QueueFacts {
             waited_s,
             retention_s: attributes.retention_s.into(),
             expires_in_s: expiry.map(|expiry| seconds_between(now, expiry)),
-            recently_expired: machine.recently_expired(id, now),
+            recently_expired: if has_time_to_live { 0 } else { machine.recently_expired(id, now) },
             is_paused: attributes.is_paused,
             paused_tenants,
             tenants: inspection.map(|it| it.tenants).unwrap_or_default(),
