@@ -114,7 +114,9 @@ impl Guard {
     fn dev_refusal(&self, request: &Request) -> Option<&'static str> {
         let text =
             |name| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or("");
-        let (path, is_browser) = (request.uri().path(), text("user-agent").starts_with("Mozilla/"));
+        let path = request.uri().path();
+        // A page can choose its `User-Agent`, but not its `Origin`.
+        let is_browser = text("user-agent").starts_with("Mozilla/") || !text("origin").is_empty();
         // A browser names the origin of every POST. It marks an image as cross-site only for
         // `localhost` and for TLS.
         let is_program = request.method() == Method::POST && text("origin").is_empty();
