@@ -80,21 +80,18 @@ const SCRIPT_COMMAND_LINES: &str = "
     key create --name billing --expires 90d --grant *=read
     key update AKIDx --name billing --expires 2030-01-01T00:00:00Z
     key update AKIDx --expires never
-    key init F
     key list
     key rotate AKIDx --overlap 1m
     key grant AKIDx --grant q=send
     key revoke AKIDx --yes
+    key revoke billing --leaked --yes
+    flow list --creator role/orders
+    flow pause news/all
+    flow resume --creator AKIDx
     quota set team-* --queues 10 --stored-bytes 10GiB --sends-per-second none
     quota list
     quota delete team-*
-    cert init F --valid-for 100d
-    cert issue F --ca A --node 2 --host H --host 10.0.0.2
-    cert issue F --ca A --client ops --valid-for 30d
-    cert renew F G --ca A --within 60d
-    cert renew
     cert status --within 60d
-    cert describe F
     backup create G --full --take-over --keep 7d --backup-key F
     backup list G --last 3
     backup restore-queue G@3 q --as r
@@ -160,9 +157,6 @@ fn contradictions_and_missing_values_are_refused() {
         "key create --expires 90",
         "quota set team-*",
         "quota set team-* --stored-bytes much",
-        "cert issue F --ca A",
-        "cert issue F --ca A --node 2 --client ops",
-        "cert issue F --ca A --client ops --valid-for 10000d",
         "recover",
         "context use",
         "context use prod --none",

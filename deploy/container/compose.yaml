@@ -3,7 +3,7 @@
 #   docker compose up --wait
 #   docker compose run --rm admin tercet queue create orders
 #   docker compose run --rm -T admin tercet key create --grant 'orders=send,receive' > shop.key
-#   docker compose run --rm -T admin cat /admin/ca/ca.crt > ca.crt
+#   docker compose run --rm -T admin cat /admin/compose/ca.crt > ca.crt
 #
 # Each of https://localhost:7201, 7202 and 7203 serves all queues to SQS, and each of localhost:7001, 7002 and 7003
 # to gRPC. Clients need ca.crt and shop.key.
@@ -24,7 +24,7 @@ x-node: &node
   depends_on: {setup: {condition: service_completed_successfully}}
   # The image's own check cannot use TLS.
   healthcheck:
-    test: [CMD-SHELL, "tercet cluster status --server localhost:710$$NODE --certs /etc/tercet/tls"]
+    test: [CMD-SHELL, "tercet cluster status --server localhost:710$$NODE --certs /etc/tercet/queue"]
     interval: 5s
     timeout: 20s
     start_period: 1m
@@ -36,11 +36,12 @@ x-node: &node
       exec tercet server --node $$NODE --data data --shards 2
       --member 1=queue1:7101 --member 2=queue2:7102 --member 3=queue3:7103
       --grpc 0.0.0.0:710$$NODE --http 0.0.0.0:720$$NODE --public-grpc 0.0.0.0:700$$NODE
-      --tls /etc/tercet/tls --tls-open http --operator-certificates --cluster-key /etc/tercet/cluster.key
+      --tls /etc/tercet/queue --tls-open http --tls-open grpc
+      --operator-key /etc/tercet/queue/operator.key --cluster-key /etc/tercet/queue/cluster.key
 
 services:
-  # Creates the keys and certificates that are missing. A node gets only its own certificate and the
-  # cluster key, on a volume apart from its data.
+  # Creates the keys once, and renews the certificates at each start. A node gets its bundle on a volume apart
+  # from its data.
   setup:
     <<: *container
     user: "0:0"
@@ -54,16 +55,15 @@ services:
       - sh
       - -ec
       - |
-        [ -e ca ] || tercet cert init ca
-        [ -e tls ] || tercet cert issue tls --ca ca --client operator
-        [ -e cluster.key ] || (umask 077 && od -An -N32 -tx1 /dev/urandom | tr -d ' \n' > cluster.key)
+        [ -e compose ] || tercet cluster init --hosts queue1,queue2,queue3 --no-load-balancer --endpoint localhost --out compose > /dev/null
+        tercet cluster bundle compose > /dev/null
         for node in 1 2 3; do
-          [ ! -e /keys$$node/tls ] || continue
-          cp -p cluster.key /keys$$node/
-          tercet cert issue /keys$$node/tls --ca ca --node $$node --host queue$$node --host localhost
-          chown -R 10001:10001 /keys$$node /queue$$node
+          tercet install compose/bundles/queue$$node.bundle --unpack /keys$$node
+          chown -R 10001:10001 /keys$$node
+          chown 10001:10001 /queue$$node
         done
-        tercet context set compose --server queue1:7101 --server queue2:7102 --server queue3:7103 --certs tls
+        tercet context set compose --server queue1:7101 --server queue2:7102 --server queue3:7103 \
+          --certs compose/operator --key compose/secrets/operator.key
         tercet context use compose
         chown -R 10001:10001 /admin
 
@@ -83,7 +83,7 @@ services:
     ports: ["127.0.0.1:7203:7203", "127.0.0.1:7003:7003"]
     volumes: ["queue3:/var/lib/tercet", "keys3:/etc/tercet:ro"]
 
-  # The operator's command, with the operator's certificate.
+  # The operator's command, with the operator's key pair.
   admin:
     <<: *container
     profiles: [admin]

@@ -64,6 +64,10 @@ pub const QUEUE_MIGRATED: u16 = 80;
 /// Too many messages of the queue are leased. A receive can succeed again once some leases have
 /// ended.
 pub const TOO_MANY_LEASED: u16 = 23;
+/// The queue has no room for these messages.
+pub const QUEUE_FULL: u16 = 21;
+/// A quota has no room for these messages.
+pub const STORAGE_QUOTA_EXCEEDED: u16 = API_REFUSALS + 38;
 /// The queue was deleted while the call was on its way.
 pub const QUEUE_MISSING: u16 = 3;
 /// The message is no longer in its queue.

@@ -19,7 +19,7 @@ use tercet_telemetry::TelemetryArgs;
 use crate::oidc::IssuerConfig;
 
 const NO_CLUSTER_KEY: &str = "messages are encrypted, so the node needs --cluster-key: the file of the \
-                              other nodes, or for a new cluster that of: tercet key init operator.key";
+                              other nodes, or for a new cluster a private file with the output of: openssl rand -hex 32";
 
 /// Run a node of a cluster. Every message is stored on three nodes, and acknowledged when a majority
 /// has fsynced it.
@@ -98,16 +98,12 @@ pub struct Config {
     /// more than once.
     #[arg(long, value_enum, requires = "tls")]
     pub tls_open: Vec<OpenListener>,
-    /// Give all permissions to gRPC calls without a key pair that have the client certificate `operator` or
-    /// `operator-NAME`. The node then needs no --operator-key. Queue nodes may read each other's status.
-    #[arg(long, requires = "tls")]
-    pub operator_certificates: bool,
-    /// File with the operator's key pair, "AKID... SECRET", which has all permissions and is used to
-    /// create other key pairs. The same on every node; only its owner may read it.
+    /// File with the operator's key pair, "AKID... SECRET", which has all permissions and also works
+    /// without the directory. The same on every node; not all users may read it.
     #[arg(long)]
     pub operator_key: Option<PathBuf>,
     /// File with the cluster key, which protects all messages and stored secrets. The same on every node;
-    /// only its owner may read it. During a rotation it has a second line, with the new key.
+    /// not all users may read it. During a rotation it has a second line, with the new key.
     #[arg(long, value_name = "FILE")]
     pub cluster_key: Option<PathBuf>,
     /// An issuer of OpenID Connect whose tokens roles may trust: its URL, and then any of ca=FILE (its

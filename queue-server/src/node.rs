@@ -72,11 +72,7 @@ impl Node {
             backup_scheduler: OnceLock::new(),
             replica,
             ignored_protections: config.ignore.clone(),
-            notifier: Arc::new(Notifier::new(
-                config,
-                cluster_keys.signing_seeds(),
-                Arc::clone(&pool),
-            )),
+            notifier: Arc::new(Notifier::new(config, Arc::clone(&pool))),
             cluster_id: OnceLock::new(),
             oidc_issuers: config.oidc_issuers.iter().map(|issuer| issuer.url.clone()).collect(),
             issuer_warnings: RwLock::default(),
@@ -106,12 +102,7 @@ impl Node {
         self.replica.expect_timer_sources();
         let replicas = self.replica.host_shards(|_| true).await?;
         let (quotas, data_keys) = (Arc::clone(&self.quotas), Arc::clone(&self.data_keys));
-        tercet_runtime::spawn(take_teams_in_turn(
-            replicas.clone(),
-            quotas,
-            data_keys,
-            self.directory().cloned(),
-        ));
+        tercet_runtime::spawn(take_teams_in_turn(replicas.clone(), quotas, data_keys));
         let _ = self.queue_shards.set(replicas);
         self.replica.start_serving();
         self.replica.reclaim_leadership();

@@ -197,7 +197,6 @@ pub(crate) async fn serve(
     let federation = Federation::new(&config.oidc_issuers, Arc::clone(&keys));
     let federation = Arc::new(federation.map_err(RunError::Config)?);
     let authentication = CallAuthentication::new(Arc::clone(&keys), config.keyless)
-        .with_operator_certificates(config.operator_certificates)
         .with_federation(Arc::clone(&federation));
     tercet_runtime::spawn(watch_issuers(Arc::clone(&federation), service.clone(), stopped.clone()));
     let console =

@@ -205,7 +205,7 @@ export function Schedules({ inspection: { schedules, now_ms: now } }) {
     countColumn("Last", "last_ms", formatMinute),
     {
       title: "Next",
-      cell: (row) => (row.suspended && "suspended") || (row.paused ? "paused" : next(row.next_ms)),
+      cell: (row) => (row.paused ? "paused" : next(row.next_ms)),
     },
   ];
   return html`<${Card} title="Schedules">

@@ -25,6 +25,18 @@ function GrantFields() {
   `;
 }
 
+/** Without a choice the server refuses the change if there are such flows, and names them. */
+function FlowsField() {
+  return html`<label class="field"
+    >Its flows to a URL or to another team
+    <select name="flows">
+      <option value="0">Show them first, if there are any</option>
+      <option value="1">Keep them</option>
+      <option value="2">Pause them</option>
+    </select>
+  </label>`;
+}
+
 function NewSecret({ id, secret }) {
   const pairs = [
     ["Key id", html`<code>${id}</code>`],
@@ -59,7 +71,8 @@ function CreateKeyDialog({ onClose }) {
 }
 
 function GrantDialog({ id, onClose }) {
-  const save = async (grant) => void (await post("key/grant", { id, grant }));
+  const save = async ({ flows, ...grant }) =>
+    void (await post("key/grant", { id, grant, flows: Number(flows) }));
   return html`<${FormDialog}
     title="Change permissions"
     actions=${[["Save", save]]}
@@ -70,6 +83,7 @@ function GrantDialog({ id, onClose }) {
       is removed. Other patterns stay.
     </p>
     <${GrantFields} />
+    <${FlowsField} />
   <//>`;
 }
 
@@ -88,20 +102,21 @@ function RotateDialog({ id, onClose }) {
       name="overlap_minutes"
       type="number"
       min="0"
-      defaultValue="60"
+      defaultValue="10080"
       required
     />
   <//>`;
 }
 
 function RevokeDialog({ id, onClose }) {
-  const revoke = async () => void (await post("key/revoke", { id }));
+  const revoke = async ({ flows }) => void (await post("key/revoke", { id, flows: Number(flows) }));
   return html`<${FormDialog}
     title="Revoke the key pair"
     actions=${[["Revoke", revoke]]}
     onClose=${onClose}
   >
     <p>Programs that use <code>${id}</code> lose access at once. This cannot be undone.</p>
+    <${FlowsField} />
   <//>`;
 }
 

@@ -161,7 +161,7 @@ function UnsubscribeDialog({ topic, name, onClose }) {
   >
     <p>
       It gets no new messages. Those that wait are still delivered, unless that fails for a minute
-      or the subscription is suspended.
+      or the subscription is paused.
     </p>
   <//>`;
 }

@@ -1,7 +1,7 @@
 """Other people's workers keep running behind the generated HAProxy, whatever happens around them.
 
 Each is started once. At the end all still work, and each acknowledged job is done or is a dead letter. See
-tests/examples/testbed.py for the cluster, whose nodes here also have a `--key-rate`.
+tests/examples/testbed.py for the cluster, whose nodes here also have a `--key-rate`, and trust the URL in ISSUER.
 """
 
 import contextlib
@@ -23,6 +23,7 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 from commands import BUILT, EXAMPLES, HERE, java, senders
+from issuer import new_token, start_issuer
 
 sys.path += [str(HERE.parent / "examples"), str(HERE / "python")]
 from test_languages import command as example_command  # noqa: E402
@@ -42,7 +43,7 @@ def url_of(queue):
 
 
 def set_environment():
-    """The settings of docs/operate/moving.md. All workers share one key pair."""
+    """The settings of docs/operate/moving.md. All workers without a role share one key pair."""
     key_id, secret = Path("application.key").read_text().split()
     tercet("key", "grant", key_id, "--grant", "*=send,receive,manage")
     os.environ.update(AWS_ACCESS_KEY_ID=key_id, AWS_SECRET_ACCESS_KEY=secret, AWS_EC2_METADATA_DISABLED="true")
@@ -55,10 +56,25 @@ def set_environment():
         os.environ["JAVA_TOOL_OPTIONS"] = f"-Djavax.net.ssl.trustStore={store}"
 
 
+def create_role():
+    """Returns the start of a command that has only this role."""
+    issuer = os.environ["ISSUER"]
+    start_issuer(issuer)
+    token = Path("token").resolve()
+    token.write_text(new_token(issuer, "shop:worker"))
+    tercet("role", "create", "shop", f"--issuer={issuer}", "--audience=tercet", "--subject=shop:*", "--grant=*=receive")
+    wait_until("the nodes know the issuer", lambda: issuer not in str(tercet("cluster", "health")), 1)
+
+    role = ["AWS_ROLE_ARN=arn:aws:iam::000000000000:role/shop", f"AWS_WEB_IDENTITY_TOKEN_FILE={token}"]
+    return ["env", "-u", "AWS_ACCESS_KEY_ID", "-u", "AWS_SECRET_ACCESS_KEY", *role]
+
+
 def worker_commands():
     """The command and the folder of each worker, by the name of its queue."""
     function = [sys.executable, "-m", "awslambdaric", "function.handler"]
+    with_role = create_role()
     commands = {
+        "with-role": ([*with_role, "node", "worker.mjs", url_of("with-role")], HERE / "node"),
         "celery": ([sys.executable, "-m", "celery", "--quiet", "-A", "tasks", "worker", "-c1"], HERE / "python"),
         "lambda": ([TERCET, "run", "lambda", "--timeout", "5s", "--", *function], HERE / "python"),
         "sqs-consumer": (["node", "worker.mjs", url_of("sqs-consumer")], HERE / "node"),
@@ -80,7 +96,7 @@ def deploy(queues, settings=""):
     for queue in queues:
         text += f"[queues.{queue}]\nvisibility-timeout = '8s'\ndead-letter-queue = 'dead'\ndead-letter-after = 3\n{settings}\n"
     Path("queues.toml").write_text(text)
-    tercet("apply", "--file", "queues.toml")
+    tercet("apply", "--file", "queues.toml", "--key", "ann.key")
 
 
 class Application:
@@ -159,6 +175,7 @@ class Shop:
 
         commands = worker_commands()
         self.queues = list(commands)
+        tercet("key", "create", "--name=ann", "--grant=*=manage,send", "--out=ann.key")
         deploy(self.queues)
         self.applications = [Application(queue, *command) for queue, command in commands.items()]
 
@@ -189,7 +206,7 @@ class Shop:
     def overload(self):
         """All disks are slow, so calls pile up."""
         before = metric("tercet_requests_shed_total")
-        tracer = "strace -qq -o /dev/null -e trace=fdatasync -e inject=fdatasync:delay_enter=200000".split()
+        tracer = "strace -qq -o /dev/null -e trace=fdatasync -e inject=fdatasync:delay_enter=400000".split()
         tracers = [subprocess.Popen([*tracer, "-p", log_writer_of(node)]) for node in NODES]
 
         with flood(burst=120, pause_s=1):
@@ -209,6 +226,33 @@ class Shop:
         for queue in self.queues:
             tercet("queue", "resume", queue)
         self.wait_for_progress("after a pause and a deployment")
+
+    def look_after_keys(self):
+        """No call fails. The key pair that has made the dead-letter policies expires."""
+        failures = metric("tercet_authentication_failures_total")
+        tercet("role", "update", "shop", "--subject=shop:worker", "--max-session=2h")
+        tercet("role", "grant", "shop", "--grant=with-role=receive", "--grant=*=")
+        tercet("key", "rotate", os.environ["AWS_ACCESS_KEY_ID"])
+        tercet("key", "update", "ann", "--expires=1s")
+        self.wait_for_progress("after a role is edited and a key pair is rotated")
+        assert metric("tercet_authentication_failures_total") == failures
+
+        assert subprocess.run([TERCET, "queue", "list", "--dir=.", "--key=ann.key"]).returncode != 0
+        assert metric("tercet_authentication_failures_total") > failures
+
+    def outlast_neighbour(self):
+        """Another team has subscribed, and its workers have stopped. No publish fails."""
+        tercet("quota", "set", "events", "--stored-bytes=200KiB")
+        tercet("quota", "set", "lazy-*", "--stored-bytes=50KiB")
+        tercet("queue", "create", "lazy-inbox")
+        tercet("key", "create", "--grant=events=subscribe", "--grant=lazy-*=send", "--out=lazy.key")
+        tercet("subscription", "create", "events", "lazy", "--queue=lazy-inbox", "--key=lazy.key")
+
+        sns = boto3.client("sns")
+        for size in SIZES * 12:
+            sns.publish(TopicArn=TOPIC, Message="x" * size)
+            time.sleep(0.05)
+        self.wait_for_progress("beside a neighbour who has stopped")
 
     def restart_nodes(self):
         for node in NODES:
@@ -287,6 +331,8 @@ def main():
         if "CAN_TRACE" in os.environ:
             shop.overload()
         shop.pause_and_deploy()
+        shop.look_after_keys()
+        shop.outlast_neighbour()
         shop.send_poison()
         shop.restart_nodes()
 

@@ -83,7 +83,7 @@ async function actsWithTheGrantsOfTheRole() {
 }
 
 async function isSignedOutWhenTheSessionsOfTheRoleEnd() {
-  await tercet("role", "end-sessions", "on-call");
+  await tercet("role", "end-sessions", "on-call", "--yes");
   await expectHeading("Sign in to Tercet");
 }
 

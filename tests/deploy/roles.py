@@ -45,10 +45,10 @@ def new_token(account="orders", namespace="shop", audience="tercet"):
     return run("kubectl", "create", "token", account, f"--namespace={namespace}", f"--audience={audience}").strip()
 
 
-def create_role(*flags):
+def create_role():
     # The SDKs renew so short a session at each call.
     tercet("role", "create", "orders", f"--issuer={ISSUER}", "--audience=tercet", "--subject=system:serviceaccount:shop:*",
-           "--max-session=1m", "--grant=orders=send,receive", *flags)
+           "--max-session=1m", "--grant=orders=send,receive")
 
 
 def start_servers(work):
@@ -59,7 +59,9 @@ def start_servers(work):
         run("kubectl", "create", "namespace", namespace)
         run("kubectl", "create", "serviceaccount", account, f"--namespace={namespace}")
     (work / "own-token").write_text(new_token("queue", "tercet", ISSUER))
-    run("tercet", "key", "init", "operator.key")
+    for file, prefix in [("operator.key", "AKIDoperator "), ("cluster.key", "")]:
+        (work / file).touch(0o600)
+        (work / file).write_text(prefix + os.urandom(32).hex())
     start(work, "tercet", "server", "--node=1", "--member=1=127.0.0.1:7101", "--data=data", "--operator-key=operator.key",
           "--cluster-key=cluster.key", f"--oidc-issuer={ISSUER} ca={authority} token=own-token")
     tercet("cluster", "health", "--wait=60s")
@@ -129,7 +131,7 @@ def check_lambda_handler(work):
         wait_for("the message is deleted", lambda: acknowledged() > before, 30)
         (work / "token").write_text(new_token("runner"))
         time.sleep(2)
-        tercet("role", "end-sessions", "orders")
+        tercet("role", "end-sessions", "orders", "--yes")
     runner.terminate()
     runner.wait()
     assert "system:serviceaccount:shop:runner" in (work / "tercet.log").read_text()
@@ -205,23 +207,25 @@ def check_sessions(work):
     key_id, secret = (work / "operator.key").read_text().split()
     for changes in [{"token": None}, {"token": second["token"]}, {"token": first["token"][:-2]}, {"key_id": key_id, "secret": secret}]:
         assert_refused("InvalidClientTokenId", send, **first | changes)
-    tercet("role", "end-sessions", "orders")
+
+    tercet("role", "update", "orders", "--subject=system:serviceaccount:shop:orders", "--max-session=2m")
+    send(**first)
+    tercet("role", "update", "orders", "--subject=system:serviceaccount:other:*")
+    assert_refused("ExpiredToken", send, **first)
+    tercet("role", "update", "orders", "--subject=system:serviceaccount:shop:*")
+
+    tercet("role", "end-sessions", "orders", "--yes")
     assert_refused("InvalidClientTokenId", send, **first)
     third = new_session()
     tercet("topic", "create", "news")
     tercet("role", "grant", "orders", "--grant=news=subscribe")
     queue_arn, topic_arn = (f"arn:aws:{name}" for name in ("sqs:us-east-1:000000000000:orders", "sns:us-east-1:000000000000:news"))
     boto3.Session().client("sns").subscribe(TopicArn=topic_arn, Protocol="sqs", Endpoint=queue_arn)
-    assert "This suspends news/" in tercet("role", "delete", "orders", "--yes")
+    tercet("role", "delete", "orders", "--yes", "--leaked")
+    (flow,) = json.loads(tercet("flow", "list", "-o", "json"))
+    assert flow["paused"] and "system:serviceaccount:shop:" in flow["person"], flow
     assert_refused("InvalidClientTokenId", send, **third)
     assert_refused("AccessDenied", assume, token=new_token())
-    try:
-        create_role()
-    except AssertionError as refusal:
-        assert "--resume-flows" in str(refusal), refusal
-    else:
-        raise AssertionError("a new role has resumed the flows of a deleted one")
-    create_role("--resume-flows")
 
 
 def test(work):

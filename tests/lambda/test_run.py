@@ -71,6 +71,16 @@ class Run(Case):
         self.assertEqual(set(record["attributes"]), names)
         self.assertTrue(500_000 < self.events()[0]["remaining_ms"] <= 600_000)
 
+    @unittest.skipUnless(sys.platform == "linux" and os.geteuid() == 0, "needs root, to be another user")
+    def test_another_user_of_the_machine_gets_no_event(self):
+        url = create()
+        send(url, "secret")
+        ask = "curl -s --noproxy '*' http://$AWS_LAMBDA_RUNTIME_API/2018-06-01/runtime/invocation/next"
+        self.start(url, handler=("--", "setpriv", "--reuid=65534", "sh", "-c", ask))
+
+        self.eventually(lambda: "refused a connection of the user 65534" in self.log(), True)
+        self.assertNotIn("secret", self.log())
+
     def test_a_message_of_a_topic_is_its_notification(self):
         url, topic = create(), sns.create_topic(Name=unique())["TopicArn"]
         sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=arn(url))

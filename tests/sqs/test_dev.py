@@ -105,6 +105,11 @@ class Clock(Case):
             self.assertNotIn(url, sqs.list_queues()["QueueUrls"])
             self.assertEqual(counts(url), [0, 0, 0])
 
+        # A worker with gRPC finds it too.
+        control("reset")
+        subprocess.run(command_line("queue", "receive", name_of(url)))
+        self.assertIn(url, sqs.list_queues()["QueueUrls"])
+
         sqs.delete_queue(QueueUrl=url)
         self.assertRaises(sqs.exceptions.QueueDoesNotExist, send, url, "new")
 

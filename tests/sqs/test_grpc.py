@@ -220,12 +220,12 @@ class Calls(unittest.TestCase):
         for path in ["/tercet.replica.v1.Replication/Call", "/tercet.admin.v1.Backups/Backup", "/tercet.admin.v1.Keys/ListKeys"]:
             self.fails(Code.UNIMPLEMENTED, connect(ENDPOINT).unary_unary(path), b"")
 
-    def test_a_certificate_is_no_identity_at_the_public_address(self):
+    def test_a_certificate_is_no_identity(self):
         files = [Path("certs/operator", name).read_bytes() for name in ("ca.crt", "tls.key", "tls.crt")]
         credentials = grpc.ssl_channel_credentials(*files)
 
         inside = queue_pb2_grpc.QueueStub(grpc.secure_channel(CLUSTER["queue"][0]["grpc"], credentials))
-        inside.ListQueues(pb.ListQueuesRequest())
+        self.fails(Code.UNAUTHENTICATED, inside.ListQueues, pb.ListQueuesRequest())
         public = queue_pb2_grpc.QueueStub(grpc.secure_channel(ENDPOINT, credentials))
         self.fails(Code.UNAUTHENTICATED, public.ListQueues, pb.ListQueuesRequest())
 

@@ -13,6 +13,7 @@ use crate::context::{self, ContextCommand};
 use crate::definitions::{self, ApplyOptions};
 use crate::dev::{self, DevCommand};
 use crate::error::Error;
+use crate::flow::{self, FlowCommand};
 use crate::key::{self, KeyCommand};
 use crate::kubernetes::{self, KubernetesOptions};
 use crate::message::{self, MessageCommand};
@@ -118,10 +119,13 @@ To leave no copy of the bundle's keys on the host, pass it through SSH:
     /// Roles: short-lived credentials for pods and people.
     #[command(subcommand)]
     Role(RoleCommand),
+    /// Subscriptions, dead-letter policies, schedules and redrives, and who has made them.
+    #[command(subcommand)]
+    Flow(FlowCommand),
     /// Limits for the queues and topics that match a pattern.
     #[command(subcommand)]
     Quota(QuotaCommand),
-    /// Certificates of nodes and clients.
+    /// Certificates of the nodes.
     #[command(subcommand)]
     Cert(CertCommand),
     /// Back up the whole cluster, to S3 or to a directory.
@@ -272,6 +276,7 @@ pub(crate) async fn run(
         TercetCommand::Shard(command) => Box::pin(node::run_shard(options, command)).await,
         TercetCommand::Key(command) => key::run(options, command).await,
         TercetCommand::Role(command) => role::run(options, command).await,
+        TercetCommand::Flow(command) => flow::run(options, command).await,
         TercetCommand::Quota(command) => quota::run(options, command).await,
         TercetCommand::Cert(command) => cert::run(options, command).await,
         TercetCommand::Backup(command) => {

@@ -8,12 +8,13 @@
 //! They are chosen once per process and kept in a static, because a command talks to only one
 //! cluster.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use serde::{Deserialize, Serialize};
 use tercet_client::{CertReloader, ClientConfig};
-use tercet_net::{Connector, Protocol, Stream};
+use tercet_net::{CertName, Connector, Protocol, Stream};
 use tercet_proto::admin::v1::StatusRequest;
 use tercet_proto::admin::v1::admin_client::AdminClient;
 use tercet_proto::credentials::{Authorized, CallCredentials, Credentials};
@@ -21,6 +22,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::error::Error;
+use crate::key::LOCAL_ID;
 use crate::limits::{ADMIN_CALL_TIMEOUT, STATUS_TIMEOUT};
 
 /// Files with which the caller proves its identity.
@@ -30,9 +32,9 @@ pub struct CredentialFiles {
     #[arg(long, env = "TERCET_KEY", value_name = "FILE", global = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
-    /// Directory with certificates: ca.crt, tls.crt and tls.key. For the public address, the file ca.crt
-    /// is enough. A local cluster has its own.
-    #[arg(long, env = "TERCET_CERTS", value_name = "DIR", global = true)]
+    /// The file ca.crt of the cluster. Operators of the payments name a directory with ca.crt, tls.crt and
+    /// tls.key. A local cluster has its own.
+    #[arg(long, env = "TERCET_CERTS", value_name = "PATH", global = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certs: Option<PathBuf>,
 }
@@ -63,6 +65,23 @@ struct Identity {
 /// The files of the command line.
 static COMMAND_LINE_FILES: OnceLock<CredentialFiles> = OnceLock::new();
 static IDENTITY: OnceLock<Identity> = OnceLock::new();
+/// The addresses of payment nodes. These face the internet, so they must not learn a key pair of the queue.
+static APP_ADDRESSES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+/// Sends no key pair to this address from now on.
+pub(crate) fn mark_as_app(address: &str) {
+    APP_ADDRESSES.lock().unwrap_or_else(PoisonError::into_inner).insert(address.to_owned());
+}
+
+pub(crate) fn is_app(address: &str) -> bool {
+    APP_ADDRESSES.lock().unwrap_or_else(PoisonError::into_inner).contains(address)
+}
+
+fn observe_certificate(address: &str, names: &[CertName]) {
+    if names.iter().any(|name| matches!(name, CertName::Node { service, .. } if service == "app")) {
+        mark_as_app(address);
+    }
+}
 
 /// Stores the files of the command line. They take precedence over those of the cluster.
 pub(crate) fn set_credentials(command_line: CredentialFiles) {
@@ -83,7 +102,7 @@ pub(crate) fn configure_for_dev() -> Result<(), Error> {
 }
 
 fn test_key() -> Credentials {
-    Credentials::new("AKIDlocal", "local")
+    Credentials::new(LOCAL_ID, "local")
 }
 
 /// Whether a node answers without TLS to the key pair of the test server. No secret is sent.
@@ -145,7 +164,7 @@ pub(crate) fn credentials() -> Option<Credentials> {
 
 /// Opens connections with the chosen certificate, if there is one.
 pub fn connector() -> Connector {
-    Connector::new(identity().certificates.clone())
+    Connector::new(identity().certificates.clone()).with_observer(observe_certificate)
 }
 
 fn endpoint(address: &str) -> Result<Endpoint, Error> {
@@ -162,7 +181,8 @@ fn admin_endpoint(address: &str) -> Result<Endpoint, Error> {
 
 fn with_credentials(channel: Channel, address: &str) -> Authorized {
     let Identity { credentials, certificates } = identity();
-    let credentials = CallCredentials::new(credentials.as_ref(), address, certificates.is_some());
+    let credentials = credentials.as_ref().filter(|_| !is_app(address));
+    let credentials = CallCredentials::new(credentials, address, certificates.is_some());
     InterceptedService::new(channel, credentials)
 }
 

@@ -18,7 +18,7 @@ use crate::target::CommonOptions;
 pub(crate) enum ContextCommand {
     /// Save a cluster under a name, by --server and the credentials for it.
     #[command(
-        after_help = "Example: tercet context set prod --server 10.0.0.1:7101 --key ops.key --certs ops"
+        after_help = "Example: tercet context set prod --server 10.0.0.1:7101 --key ann.key --certs ca.crt"
     )]
     Set {
         /// Name of the context.
@@ -146,13 +146,14 @@ impl Contexts {
         )))
     }
 
-    /// Saves the addresses and the certificate of a context. It becomes the current one if it is new, and no other
+    /// Saves the addresses and the credentials of a context. It becomes the current one if it is new, and no other
     /// is. Returns whether it is the current one.
     pub(crate) fn save(
         mut self,
         name: &str,
         servers: Vec<String>,
         endpoint: &str,
+        key: &Path,
         certs: &Path,
     ) -> Result<bool, Error> {
         if !self.contexts.contains_key(name) {
@@ -162,6 +163,11 @@ impl Contexts {
         context.servers = servers;
         context.endpoint = Some(endpoint.to_owned());
         context.credentials.certs = Some(certs.canonicalize().map_err(Error::on(certs))?);
+        // A person's own key pair stays.
+        if context.credentials.key.as_ref().is_none_or(|saved| !saved.exists()) {
+            context.credentials.key = Some(key.canonicalize().map_err(Error::on(key))?);
+        }
+
         self.write()?;
         Ok(self.current.as_deref() == Some(name))
     }

@@ -170,10 +170,11 @@ impl TestServer {
         crate::output::note(&format!("test server: {server}"));
         let url = parse_url(&format!("{server}/_tercet/{route}")).map_err(Error::call(server))?;
         let target = HttpTarget::new(url, Vec::new(), &[]).map_err(Error::Other)?;
-        let (status, body) = target.send(Method::POST, Bytes::new()).await.map_err(|reason| {
+        let response = target.send(Method::POST, Bytes::new()).await.map_err(|reason| {
             Error::Other(format!("{server} does not answer: {reason}; start it with: tercet dev"))
         })?;
-        let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let status = response.status();
+        let answer: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         match (answer["now"].as_str(), answer["error"].as_str()) {
             (Some(now), _) if status == StatusCode::OK => {
                 output.result(&format!("the time is {now}"), &Record::default().with("now", now));

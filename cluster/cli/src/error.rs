@@ -104,6 +104,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// Converts the failure of a call about `what`.
+    pub(crate) fn status(what: &str) -> impl Fn(tonic::Status) -> Self + Copy {
+        move |status| Self::Call { what: what.to_owned(), reason: status.message().to_owned() }
+    }
+
     /// For `map_err`: a failed operation on a file.
     pub fn on(path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
         let what = path.display().to_string();

@@ -9,33 +9,31 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Subcommand};
 use tercet_proto::admin::v1::{
-    CreateKeyRequest, GrantKeyRequest, HandOverRequest, Key, KeyGrant, ListKeysRequest,
+    CreateKeyRequest, FlowChoice, GrantKeyRequest, Key, KeyGrant, ListKeysRequest,
     RevokeKeyRequest, RotateDataKeyRequest, RotateKeyRequest, UpdateKeyRequest,
 };
-use tercet_proto::credentials::Authorized;
+use tercet_proto::credentials::{Authorized, ROLE_PREFIX};
 use tercet_proto::rpc;
 use tonic::Status;
 
-use crate::cluster_dir::CLUSTER_KEY_FILE;
+use crate::connection;
 use crate::error::Error;
-use crate::limits::LIST_PAGE_SIZE;
-use crate::output::{Confirmation, Record};
-use crate::queue::inflows;
+use crate::flow::FlowsOption;
+use crate::leak;
+use crate::limits::{LIST_PAGE_SIZE, STATUS_POLL_INTERVAL};
+use crate::output::{Confirmation, Output, Record, note};
 use crate::target::{CommonOptions, all_pages};
-use crate::units::{self, millis};
+use crate::time::own_time_ms;
+use crate::units::{self, format_time_ms, millis};
+
+/// The id of the key pair in the file that each node has.
+pub(crate) const OPERATOR_ID: &str = "AKIDoperator";
+/// The id of the published key pair of a local cluster.
+pub(crate) const LOCAL_ID: &str = "AKIDlocal";
 
 /// Commands of `tercet key`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
-    /// Create the key files of a new cluster: the operator's key pair, and cluster.key beside it.
-    ///
-    /// The key pair has all permissions. The cluster key protects all messages. Pass the
-    /// files to every node with --operator-key and --cluster-key. An existing file is kept.
-    #[command(after_help = "Example: tercet key init operator.key")]
-    Init {
-        /// The file of the operator's key pair.
-        file: PathBuf,
-    },
     /// Create a key pair and print its id and secret.
     #[command(after_help = "Examples:
   tercet key create --grant 'orders*=send,receive'
@@ -67,7 +65,8 @@ pub(crate) enum KeyCommand {
   tercet key update AKIDx --expires never")]
     #[command(group = ArgGroup::new("change").required(true).multiple(true))]
     Update {
-        /// Id of the key pair.
+        /// Id or name of the key pair.
+        #[arg(value_name = "KEY")]
         id: String,
         /// What the key pair is for.
         #[arg(long, value_name = "TEXT", group = "change")]
@@ -76,31 +75,21 @@ pub(crate) enum KeyCommand {
         #[arg(long, value_name = "WHEN", value_parser = units::expiry_ms, group = "change")]
         expires: Option<u64>,
     },
-    /// Create a new secret for a key pair and print it.
-    #[command(after_help = "Example: tercet key rotate AKIDx --overlap 1h")]
+    /// Create a new secret for a key pair, and print its id and that secret. Its id, its permissions and its expiry stay.
+    #[command(after_help = "Examples:
+  tercet key rotate billing --overlap 1h
+  tercet key rotate billing --leaked")]
     Rotate {
-        /// Id of the key pair.
+        /// Id or name of the key pair.
+        #[arg(value_name = "KEY")]
         id: String,
-        /// Time for which the old secret stays valid.
-        #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = units::duration)]
+        /// Time for which the old secret stays valid. Those of earlier rotations end no later.
+        #[arg(long, default_value = "7d", value_name = "DURATION", value_parser = units::duration)]
         overlap: Duration,
-    },
-    /// List the subscriptions, dead-letter policies and schedules that depend on a key pair or role.
-    #[command(after_help = "Example: tercet key flows role/orders")]
-    Flows {
-        /// Id of the key pair, or role/NAME. It may have been deleted.
-        id: String,
-    },
-    /// Let the subscriptions, dead-letter policies and schedules of a key pair or role go on under another.
-    ///
-    /// They are suspended when their creator is deleted or loses a permission. Run this before or after that.
-    /// `tercet queue inflows` and `tercet subscription list -o wide` name the creator.
-    #[command(after_help = "Example: tercet key hand-over AKIDold role/orders")]
-    HandOver {
-        /// Id of the key pair, or role/NAME. It may have been deleted.
-        from: String,
-        /// Its successor, which needs the same permissions.
-        to: String,
+        /// A thief may have the old secret. End it at once, pause the key pair's flows to a URL or to another team, and
+        /// list the key pairs and roles that it has made.
+        #[arg(long, conflicts_with = "overlap")]
+        leaked: bool,
     },
     /// Encrypt new messages with a new data key, and finish a rotation of the cluster key.
     ///
@@ -111,17 +100,27 @@ pub(crate) enum KeyCommand {
     /// Change the permissions of a key pair for some patterns. The other permissions stay.
     #[command(after_help = "Example: tercet key grant AKIDx --grant orders=send")]
     Grant {
-        /// Id of the key pair.
+        /// Id or name of the key pair.
+        #[arg(value_name = "KEY")]
         id: String,
         /// New permissions for a pattern, as for `create`. `PATTERN=` removes them. Repeatable.
         #[arg(long = "grant", value_name = "GRANT", required = true)]
         grants: Vec<KeyGrant>,
+        #[command(flatten)]
+        flows: FlowsOption,
     },
     /// Delete a key pair.
     #[command(after_help = "Example: tercet key revoke AKIDx")]
     Revoke {
-        /// Id of the key pair.
+        /// Id or name of the key pair.
+        #[arg(value_name = "KEY")]
         id: String,
+        #[command(flatten)]
+        flows: FlowsOption,
+        /// A thief may have it. Also pause its flows to a URL or to another team, and list the key pairs and roles that
+        /// it has made. This works for role/NAME too, and by its id for one that is already deleted.
+        #[arg(long, conflicts_with = "flows")]
+        leaked: bool,
         #[command(flatten)]
         confirmation: Confirmation,
     },
@@ -130,86 +129,207 @@ pub(crate) enum KeyCommand {
 /// Runs a command.
 pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<bool, Error> {
     let output = options.output;
-    let to_error = |status: Status| Error::call::<&str>("key")(status.message());
+    let to_error = Error::status("key");
+    let channel = options.cluster.queue_channel().await?;
+
     match command {
-        KeyCommand::Init { file } => {
-            let (text, record) = init(&file)?;
-            output.result(&text, &record);
-        }
         KeyCommand::Create { out, name, expires, grants } => {
-            let channel = options.cluster.queue_channel().await?;
-            let (name, expires_ms) = (name.unwrap_or_default(), expires.unwrap_or_default());
-            let request = CreateKeyRequest { grants, name, expires_ms };
+            let request = CreateKeyRequest {
+                grants,
+                name: name.unwrap_or_default(),
+                expires_ms: expires.unwrap_or_default(),
+            };
             let (text, record) = create(&channel, &request, out.as_deref()).await?;
             output.result(&text, &record);
         }
         KeyCommand::List => {
-            let keys = list(&options.cluster.queue_channel().await?).await.map_err(to_error)?;
+            let keys = list(&channel).await.map_err(to_error)?;
             output.list(
                 &keys.iter().filter(|key| key.trust.is_none()).map(key_record).collect::<Vec<_>>(),
             );
         }
         KeyCommand::Update { id, name, expires } => {
-            let channel = options.cluster.queue_channel().await?;
-            let request = UpdateKeyRequest { id: id.clone(), name, expires_ms: expires };
-            rpc::call(&channel, &request).await.map_err(to_error)?;
-            output.list(&records_of(&channel, &id).await.map_err(to_error)?);
-        }
-        KeyCommand::Rotate { id, overlap } => {
-            let channel = options.cluster.queue_channel().await?;
-            let request = RotateKeyRequest { id: id.clone(), overlap_ms: millis(overlap) };
-            let secret = rpc::call(&channel, &request).await.map_err(to_error)?.secret;
-            let record = Record::default().with("id", id).with("secret", secret.as_str());
-            output.result(&secret, &record);
-        }
-        KeyCommand::Flows { id } => {
-            let channel = options.cluster.queue_channel().await?;
-            output.list(&inflows::made_by(&channel, &id).await.map_err(to_error)?);
-        }
-        KeyCommand::HandOver { from, to } => {
-            let channel = options.cluster.queue_channel().await?;
-            let request = HandOverRequest { from, to };
-            rpc::call(&channel, &request).await.map_err(to_error)?;
-            output.list(&inflows::made_by(&channel, &request.from).await.map_err(to_error)?);
-        }
-        KeyCommand::RotateData => {
-            let channel = options.cluster.queue_channel().await?;
-            let reply = rpc::call(&channel, &RotateDataKeyRequest {}).await.map_err(to_error)?;
-            let cluster_key = if reply.cluster_key_changed {
-                "The cluster key is replaced: the nodes now need only the last line of its file. Keep \
-                 the earlier lines for as long as you keep earlier backups"
-            } else {
-                "The cluster key is unchanged. To replace it, add the new one and restart the nodes first"
+            let request = UpdateKeyRequest {
+                id: find_stored_id(&channel, id).await?,
+                name,
+                expires_ms: expires,
             };
-            let text = format!("data key {} created. {cluster_key}", reply.data_keys);
-            let record = Record::default().with("data_keys", reply.data_keys);
-            output.result(
-                &text,
-                &record
-                    .with("cluster_key", reply.cluster_key)
-                    .with("cluster_key_changed", reply.cluster_key_changed),
-            );
-        }
-        KeyCommand::Grant { id, grants } => {
-            let channel = options.cluster.queue_channel().await?;
-            let request = GrantKeyRequest { id: id.clone(), grants };
             rpc::call(&channel, &request).await.map_err(to_error)?;
-            output.list(&records_of(&channel, &id).await.map_err(to_error)?);
+            output.list(&records_of(&channel, &request.id).await.map_err(to_error)?);
         }
-        KeyCommand::Revoke { id, confirmation } => {
-            let channel = options.cluster.queue_channel().await?;
-            let warning = inflows::suspension_warning(&channel, &id).await;
-            confirmation.confirm(&format!(
-                "Delete key pair {id}? Its clients lose access at once.{warning}"
-            ))?;
-            rpc::call(&channel, &RevokeKeyRequest { id: id.clone() }).await.map_err(to_error)?;
-            output.result(
-                &format!("key pair {id} deleted{warning}"),
-                &Record::default().with("id", id),
-            );
+        KeyCommand::Rotate { id, overlap, leaked } => {
+            let id = find_id_to_end(&channel, id, leaked).await?;
+            if id.starts_with(ROLE_PREFIX) {
+                return Err(Error::InvalidArgument(
+                    "a role has no secret; see: tercet role end-sessions --help".to_owned(),
+                ));
+            }
+
+            rotate(output, &channel, &id, if leaked { Duration::ZERO } else { overlap }, leaked)
+                .await?;
+        }
+        KeyCommand::RotateData => rotate_data(output, &channel).await?,
+        KeyCommand::Grant { id, grants, flows } => {
+            let request = GrantKeyRequest {
+                id: find_stored_id(&channel, id).await?,
+                grants,
+                flows: flows.choice(),
+            };
+            rpc::call(&channel, &request).await.map_err(to_error)?;
+            output.list(&records_of(&channel, &request.id).await.map_err(to_error)?);
+        }
+        KeyCommand::Revoke { id, flows, leaked, confirmation } => {
+            let id = find_id_to_end(&channel, id, leaked).await?;
+            confirmation.confirm(&format!("Delete {id}? Its clients lose access at once."))?;
+            return revoke(output, &channel, id, flows, leaked).await;
         }
     }
     Ok(true)
+}
+
+async fn rotate(
+    output: Output,
+    channel: &Authorized,
+    id: &str,
+    overlap: Duration,
+    is_leaked: bool,
+) -> Result<(), Error> {
+    if is_leaked {
+        check_is_not_own(id)?;
+    }
+
+    let keys = list(channel).await.map_err(Error::status("key"))?;
+    let expires_ms = keys.iter().find(|key| key.id == id).map_or(0, |key| key.expires_ms);
+
+    let request = RotateKeyRequest { id: id.to_owned(), overlap_ms: millis(overlap) };
+    let secret = rpc::call(channel, &request).await.map_err(Error::status("key"))?.secret;
+    output.result(
+        &format!("{id} {secret}"),
+        &Record::default().with("id", id).with("secret", secret.as_str()),
+    );
+
+    let mut end_ms = own_time_ms().saturating_add(request.overlap_ms);
+    if expires_ms > 0 {
+        end_ms = end_ms.min(expires_ms);
+        let expiry = format_time_ms(expires_ms);
+        note(&format!(
+            "warning: its expiry stays {expiry}; extend it with: tercet key update {id} --expires 90d"
+        ));
+    }
+    if end_ms <= own_time_ms() {
+        note("the old secret has ended");
+    } else {
+        let end = format_time_ms(end_ms);
+        note(&format!(
+            "the old secret works until {end}; if it has leaked, run: tercet key rotate {id} --leaked"
+        ));
+    }
+
+    if is_leaked { leak::contain(channel, id).await } else { Ok(()) }
+}
+
+/// Deletes a key pair or a role. Returns whether it has existed.
+pub(crate) async fn revoke(
+    output: Output,
+    channel: &Authorized,
+    id: String,
+    flows: FlowsOption,
+    is_leaked: bool,
+) -> Result<bool, Error> {
+    let mut request = RevokeKeyRequest { id, flows: flows.choice() };
+    let mut exists = true;
+    if is_leaked {
+        check_is_not_own(&request.id)?;
+        // The secret ends first, even while a shard with flows is down. The thief may have deleted it himself.
+        request.flows = FlowChoice::Keep.into();
+        exists = !records_of(channel, &request.id).await.map_err(Error::status("key"))?.is_empty();
+    }
+
+    let id = request.id.as_str();
+    if exists {
+        rpc::call(channel, &request).await.map_err(Error::status(id))?;
+        output.result(&format!("{id} deleted"), &Record::default().with("id", id));
+    } else {
+        note(&format!("warning: {id} does not exist; it is mistyped, or was deleted before"));
+    }
+
+    if is_leaked {
+        leak::contain(channel, id).await?;
+    }
+    Ok(exists)
+}
+
+/// With its own secret ended, the command could pause nothing.
+fn check_is_not_own(id: &str) -> Result<(), Error> {
+    if connection::credentials().is_some_and(|own| own.id() == id) {
+        return Err(Error::Other(format!(
+            "this command runs as {id} itself; use another key pair with --key, such as the operator's"
+        )));
+    }
+    Ok(())
+}
+
+/// Returns when the new key is in use, so that a secret which is rotated next is stored under it.
+async fn rotate_data(output: Output, channel: &Authorized) -> Result<(), Error> {
+    let reply = rpc::call(channel, &RotateDataKeyRequest {}).await.map_err(Error::status("key"))?;
+    tokio::time::sleep(Duration::from_millis(reply.active_in_ms) + STATUS_POLL_INTERVAL).await;
+
+    let cluster_key = if reply.cluster_key_changed {
+        "The cluster key is replaced: the nodes now need only the last line of its file. Keep \
+         the earlier lines for as long as you keep earlier backups"
+    } else {
+        "The cluster key is unchanged. To replace it, add the new one and restart the nodes first"
+    };
+    let record = Record::default()
+        .with("data_keys", reply.data_keys)
+        .with("cluster_key", reply.cluster_key)
+        .with("cluster_key_changed", reply.cluster_key_changed);
+    output.result(&format!("data key {} created. {cluster_key}", reply.data_keys), &record);
+    Ok(())
+}
+
+/// The id of the only key pair with this name. An id is returned as it is.
+pub(crate) async fn find_id(channel: &Authorized, id_or_name: String) -> Result<String, Error> {
+    if id_or_name.starts_with("AKID") || id_or_name.starts_with(ROLE_PREFIX) {
+        return Ok(id_or_name);
+    }
+
+    let keys = list(channel).await.map_err(Error::status("key"))?;
+    let named = keys.iter().filter(|key| !key.name.is_empty() && key.name == id_or_name);
+    match &named.map(|key| key.id.as_str()).collect::<Vec<_>>()[..] {
+        [id] => Ok((*id).to_owned()),
+        [] => Err(Error::Other(format!(
+            "no key pair has the name {id_or_name:?}; see: tercet key list"
+        ))),
+        ids => Err(Error::Other(format!(
+            "several key pairs have the name {id_or_name:?}; use one of their ids: {}",
+            ids.join(", ")
+        ))),
+    }
+}
+
+/// As [`find_id`], for a command that changes the key pair.
+async fn find_stored_id(channel: &Authorized, id_or_name: String) -> Result<String, Error> {
+    if id_or_name == OPERATOR_ID {
+        let reason = "the operator's key pair is a file on each node; to replace it, see docs/operate/leak.md";
+        return Err(Error::InvalidArgument(reason.to_owned()));
+    }
+    find_id(channel, id_or_name).await
+}
+
+/// As [`find_stored_id`]. A thief may have given the name of his key pair to another one.
+async fn find_id_to_end(
+    channel: &Authorized,
+    id_or_name: String,
+    is_leaked: bool,
+) -> Result<String, Error> {
+    let id = find_stored_id(channel, id_or_name.clone()).await?;
+    if is_leaked && id != id_or_name {
+        note(&format!(
+            "warning: a thief can exchange names; check that {id} is the id that has leaked"
+        ));
+    }
+    Ok(id)
 }
 
 /// Creates a key pair. Returns the result for people and for scripts, which has the secret unless that
@@ -251,32 +371,9 @@ async fn records_of(channel: &Authorized, id: &str) -> Result<Vec<Record>, Statu
     Ok(list(channel).await?.iter().filter(|key| key.id == id).map(key_record).collect())
 }
 
-/// Creates the key files that are missing. Returns the result for people and for scripts.
-fn init(file: &Path) -> Result<(String, Record), Error> {
-    if file.ends_with(CLUSTER_KEY_FILE) {
-        let reason = format!("{CLUSTER_KEY_FILE} is the cluster key's file; choose another name");
-        return Err(Error::InvalidArgument(reason));
-    }
-    let cluster_file = file.with_file_name(CLUSTER_KEY_FILE);
-    let (name, cluster_name) = (file.display().to_string(), cluster_file.display().to_string());
-    let (is_new, is_new_cluster) = (create_operator_key(file)?, create_cluster_key(&cluster_file)?);
-    if !is_new && !is_new_cluster {
-        return Err(Error::Other(format!("{name} exists; choose a new file")));
-    }
-    let verb = |is_new| if is_new { "written to" } else { "kept in" };
-    let text = format!(
-        "operator's key pair {} {name}; pass it to every node with --operator-key\n\
-         cluster key {} {cluster_name}; pass it to every node with --cluster-key, and keep a copy \
-         apart from the backups",
-        verb(is_new),
-        verb(is_new_cluster),
-    );
-    Ok((text, Record::default().with("file", name).with("cluster_key_file", cluster_name)))
-}
-
 /// Writes a new key pair for the operator to `file`. Returns `false` if the file exists.
 pub(crate) fn create_operator_key(file: &Path) -> Result<bool, Error> {
-    create_private(file, &format!("AKIDoperator {:032x}\n", rand::random::<u128>()))
+    create_private(file, &format!("{OPERATOR_ID} {:032x}\n", rand::random::<u128>()))
 }
 
 /// Writes a new cluster key to `file`. Returns `false` if the file exists.
@@ -309,6 +406,16 @@ fn key_record(key: &Key) -> Record {
         .with("grants", grants.collect::<Vec<_>>())
         .with_time("expires_ms", key.expires_ms)
         .with_time("last_used_ms", key.last_used_ms)
+        .with_time("created_ms", key.created_ms)
+        .wide()
+        .with_time("rotated_ms", key.rotated_ms)
+        .wide()
+        .with("creator", key.creator.as_str())
+        .wide()
+        .with("person", key.creator_person.as_str())
+        .wide()
+        .with("changed_by", key.changed_by.clone())
+        .wide()
 }
 
 #[cfg(test)]
@@ -334,22 +441,5 @@ mod tests {
         let key = Key { id: "AKIDx".to_owned(), grants: vec![send_and_receive], ..Key::default() };
         assert_eq!(key_record(&key).json()["grants"][0], "or*=send,receive");
         assert_eq!(KeyGrant::from_str("*=read").map(|grant| grant.read), Ok(true));
-    }
-
-    #[test]
-    fn init_creates_only_the_missing_files() {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let [operator, cluster] =
-            ["operator.key", CLUSTER_KEY_FILE].map(|name| directory.path().join(name));
-        let read = |file: &Path| std::fs::read_to_string(file).expect("the file exists");
-        assert!(init(&cluster).is_err());
-        create_operator_key(&operator).expect("the key pair is written");
-        let key_pair = read(&operator);
-        init(&operator).expect("the cluster key is missing");
-        let cluster_key = read(&cluster);
-        assert_eq!(cluster_key.trim().len(), 64);
-        assert!(init(&operator).is_err());
-        init(&directory.path().join("other.key")).expect("the key pair is missing");
-        assert_eq!((read(&operator), read(&cluster)), (key_pair, cluster_key));
     }
 }

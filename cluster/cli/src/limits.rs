@@ -107,3 +107,7 @@ pub(crate) const MIN_HOSTS: usize = 3;
 pub(crate) const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// How often it says what it waits for.
 pub(crate) const INSTALL_NOTE_INTERVAL: Duration = Duration::from_secs(30);
+/// After this time, a call that a node has admitted has usually ended.
+pub(crate) const RUNNING_CALLS_TIME: Duration = Duration::from_secs(3);
+/// How long `backup restore-queue` waits for the consumers of a full queue to take a message.
+pub(crate) const RESTORE_ROOM_TIMEOUT: Duration = Duration::from_secs(20);

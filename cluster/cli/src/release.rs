@@ -8,6 +8,7 @@ use crate::admin::{fetch_statuses, known_shards, leader_of, responding};
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::connection;
 use crate::error::Error;
+use crate::key;
 use crate::limits::{CHANGE_TIMEOUT, STATUS_POLL_INTERVAL};
 use crate::output::{Confirmation, Record, note, printable};
 use crate::target::CommonOptions;
@@ -33,6 +34,10 @@ pub(crate) async fn release(
         (false, true) => "nothing would expire, and nothing would be sent".to_owned(),
         (false, false) => waiting.iter().map(|line| printable(line)).collect::<Vec<_>>().join("\n"),
     };
+    if !held.is_empty() && !cluster.queue.is_empty() {
+        warn_of_revived_keys(options).await?;
+    }
+
     if is_dry_run || held.is_empty() {
         options.output.result(&report, &record.with("released", false));
         return Ok(true);
@@ -44,6 +49,22 @@ pub(crate) async fn release(
     }
     options.output.result("the cluster is released", &record.with("released", true));
     Ok(true)
+}
+
+async fn warn_of_revived_keys(options: &CommonOptions) -> Result<(), Error> {
+    let keys =
+        key::list(&options.cluster.queue_channel().await?).await.map_err(Error::status("key"))?;
+    if keys.is_empty() {
+        return Ok(());
+    }
+
+    note(
+        "warning: these work as at the time of the backup, even if they were revoked or rotated since; see docs/operate/leak.md",
+    );
+    for key in keys {
+        note(&format!("  {} {}", key.id, key.name));
+    }
+    Ok(())
 }
 
 async fn held_shards(cluster: &ClusterFile) -> Result<Vec<HeldShard>, Error> {

@@ -4,18 +4,18 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use clap::builder::NonEmptyStringValueParser;
 use tercet_proto::admin::v1::{
-    CreateRoleRequest, GrantKeyRequest, Key, KeyGrant, RevokeKeyRequest, RotateKeyRequest, Trust,
+    CreateRoleRequest, GrantKeyRequest, Key, KeyGrant, RotateKeyRequest, Trust, UpdateRoleRequest,
 };
 use tercet_proto::credentials::{Authorized, ROLE_PREFIX};
 use tercet_proto::rpc;
-use tonic::Status;
 
 use crate::error::Error;
-use crate::output::{Confirmation, Record};
-use crate::queue::inflows;
+use crate::flow::FlowsOption;
+use crate::output::{Confirmation, Record, note};
 use crate::target::CommonOptions;
-use crate::{key, units};
+use crate::{key, leak, units};
 
 /// Commands of `tercet role`.
 #[derive(Debug, Subcommand)]
@@ -45,9 +45,16 @@ pub(crate) enum RoleCommand {
         /// Permissions, as for `tercet key create`. Repeatable.
         #[arg(long = "grant", value_name = "GRANT")]
         grants: Vec<KeyGrant>,
-        /// Resume what a deleted role with this name has set up. Without this, such a name is refused.
-        #[arg(long)]
-        resume_flows: bool,
+    },
+    /// Change whom a role trusts. Running sessions go on if it still trusts their holders.
+    #[command(after_help = "Example: tercet role update orders --max-session 2h")]
+    Update {
+        /// Name of the role.
+        name: String,
+        #[command(flatten)]
+        changes: TrustChanges,
+        #[command(flatten)]
+        flows: FlowsOption,
     },
     /// List the roles, whom they trust, and their permissions.
     #[command(after_help = "Example: tercet role list")]
@@ -60,94 +67,138 @@ pub(crate) enum RoleCommand {
         /// New permissions for a pattern. `PATTERN=` removes them. Repeatable.
         #[arg(long = "grant", value_name = "GRANT", required = true)]
         grants: Vec<KeyGrant>,
+        #[command(flatten)]
+        flows: FlowsOption,
     },
-    /// End all sessions of a role. Whoever has a valid token can begin a new one.
+    /// End all sessions of a role. Running programs with an SDK of AWS must be restarted then.
+    ///
+    /// Such an SDK renews its session by the clock, and never after an error. Whoever has a valid token can begin
+    /// a new session.
     #[command(after_help = "Example: tercet role end-sessions orders")]
     EndSessions {
         /// Name of the role.
         name: String,
+        /// A thief may have a session. Also pause the role's flows to a URL or to another team, and list the key pairs and
+        /// roles that it has made.
+        #[arg(long)]
+        leaked: bool,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
-    /// Delete a role. Its sessions end, and its subscriptions, dead-letter policies, schedules and redrives are suspended.
+    /// Delete a role. Its sessions end.
     #[command(after_help = "Example: tercet role delete orders")]
     Delete {
         /// Name of the role.
         name: String,
         #[command(flatten)]
+        flows: FlowsOption,
+        /// As for end-sessions.
+        #[arg(long, conflicts_with = "flows")]
+        leaked: bool,
+        #[command(flatten)]
         confirmation: Confirmation,
     },
 }
 
+/// The options of `tercet role update`.
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = true)]
+pub(crate) struct TrustChanges {
+    /// The claim `iss` of the tokens.
+    #[arg(long, value_name = "URL", value_parser = NonEmptyStringValueParser::new())]
+    issuer: Option<String>,
+    /// The audience that the tokens must have.
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    audience: Option<String>,
+    /// Who may assume the role. One `*` stands for any text.
+    #[arg(long, value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
+    subject: Option<String>,
+    /// The claim that must match the subject.
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    claim: Option<String>,
+    /// The longest new session, from 1m to 12h. Running ones keep their end.
+    #[arg(long, value_name = "DURATION", value_parser = units::duration)]
+    max_session: Option<Duration>,
+}
+
+impl From<TrustChanges> for Trust {
+    fn from(changes: TrustChanges) -> Self {
+        Self {
+            issuer: changes.issuer.unwrap_or_default(),
+            audience: changes.audience.unwrap_or_default(),
+            claim: changes.claim.unwrap_or_default(),
+            subject: changes.subject.unwrap_or_default(),
+            max_session_s: changes.max_session.map_or(0, seconds_of),
+        }
+    }
+}
+
 /// Runs a command.
 pub(crate) async fn run(options: &CommonOptions, command: RoleCommand) -> Result<bool, Error> {
-    let to_error = |status: Status| Error::call::<&str>("role")(status.message());
+    let to_error = Error::status("role");
     let channel = options.cluster.queue_channel().await?;
     let output = options.output;
+
     match command {
-        RoleCommand::Create {
-            name,
-            issuer,
-            audience,
-            subject,
-            claim,
-            max_session,
-            grants,
-            resume_flows,
-        } => {
-            if !resume_flows {
-                check_no_flow_resumes(&channel, &id_of(&name)).await?;
-            }
-            // The server takes 0 for its default.
-            let max_session_s = max_session.as_secs().max(1).try_into().unwrap_or(u32::MAX);
-            let trust = Some(Trust { issuer, audience, claim, subject, max_session_s });
+        RoleCommand::Create { name, issuer, audience, subject, claim, max_session, grants } => {
+            let trust = Some(Trust {
+                issuer,
+                audience,
+                claim,
+                subject,
+                max_session_s: seconds_of(max_session),
+            });
             let created = rpc::call(&channel, &CreateRoleRequest { name, trust, grants }).await;
             let arn = created.map_err(to_error)?.arn;
             output.result(&arn, &Record::default().with("arn", arn.as_str()));
+        }
+        RoleCommand::Update { name, changes, flows } => {
+            let request =
+                UpdateRoleRequest { name, trust: Some(changes.into()), flows: flows.choice() };
+            rpc::call(&channel, &request).await.map_err(to_error)?;
+            output.list(&records_of(&channel, &request.name).await?);
         }
         RoleCommand::List => {
             let keys = key::list(&channel).await.map_err(to_error)?;
             output.list(&keys.iter().filter_map(role_record).collect::<Vec<_>>());
         }
-        RoleCommand::Grant { name, grants } => {
-            let request = GrantKeyRequest { id: id_of(&name), grants };
+        RoleCommand::Grant { name, grants, flows } => {
+            let request = GrantKeyRequest { id: id_of(&name), grants, flows: flows.choice() };
             rpc::call(&channel, &request).await.map_err(to_error)?;
-            let keys = key::list(&channel).await.map_err(to_error)?;
-            let changed = keys.iter().filter(|key| key.id == request.id);
-            output.list(&changed.filter_map(role_record).collect::<Vec<_>>());
+            output.list(&records_of(&channel, &name).await?);
         }
-        RoleCommand::EndSessions { name } => {
+        RoleCommand::EndSessions { name, leaked, confirmation } => {
+            note("warning: running programs with an SDK of AWS fail until they are restarted");
+            confirmation.confirm(&format!("End all sessions of role {name}?"))?;
+
             let request = RotateKeyRequest { id: id_of(&name), overlap_ms: 0 };
             rpc::call(&channel, &request).await.map_err(to_error)?;
-            output.result(
-                &format!("the sessions of role {name} have ended"),
-                &Record::default().with("name", name),
+            let text = format!(
+                "the sessions of role {name} have ended; whoever has a valid token can begin a new one"
             );
+            output.result(&text, &Record::default().with("name", name));
+
+            if leaked {
+                leak::contain(&channel, &request.id).await?;
+            }
         }
-        RoleCommand::Delete { name, confirmation } => {
-            let warning = inflows::suspension_warning(&channel, &id_of(&name)).await;
-            confirmation
-                .confirm(&format!("Delete role {name}? Its sessions end at once.{warning}"))?;
-            rpc::call(&channel, &RevokeKeyRequest { id: id_of(&name) }).await.map_err(to_error)?;
-            output.result(
-                &format!("role {name} deleted{warning}"),
-                &Record::default().with("name", name),
-            );
+        RoleCommand::Delete { name, flows, leaked, confirmation } => {
+            confirmation.confirm(&format!("Delete role {name}? Its sessions end at once."))?;
+            return key::revoke(output, &channel, id_of(&name), flows, leaked).await;
         }
     }
     Ok(true)
 }
 
-/// Flows know a role by its name. A role may have been deleted because a thief had used it.
-async fn check_no_flow_resumes(channel: &Authorized, id: &str) -> Result<(), Error> {
-    let flows = inflows::made_by(channel, id)
-        .await
-        .map_err(|it| Error::call::<&str>("role")(it.message()))?;
-    if flows.iter().all(|flow| flow.json()["suspended"] == false) {
-        return Ok(());
-    }
-    Err(Error::Other(format!(
-        "this would resume what an earlier {id} has set up; check that with `tercet key flows {id}`, \
-         and add --resume-flows"
-    )))
+/// The server takes 0 for its default.
+fn seconds_of(max_session: Duration) -> u32 {
+    max_session.as_secs().max(1).try_into().unwrap_or(u32::MAX)
+}
+
+/// The row of one role, as `role list` shows it.
+async fn records_of(channel: &Authorized, name: &str) -> Result<Vec<Record>, Error> {
+    let keys = key::list(channel).await.map_err(Error::status("role"))?;
+    Ok(keys.iter().filter(|key| key.id == id_of(name)).filter_map(role_record).collect())
 }
 
 fn id_of(name: &str) -> String {
@@ -165,6 +216,10 @@ fn role_record(key: &Key) -> Option<Record> {
         .with("subject", subject)
         .with("grants", key.grants.iter().map(KeyGrant::to_string).collect::<Vec<_>>())
         .with_duration("max_session_ms", u64::from(max_session_s) * 1_000)
-        .with_time("last_used_ms", key.last_used_ms);
+        .with_time("last_used_ms", key.last_used_ms)
+        .with("creator", key.creator.as_str())
+        .wide()
+        .with("changed_by", key.changed_by.clone())
+        .wide();
     Some(record)
 }

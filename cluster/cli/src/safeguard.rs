@@ -11,12 +11,11 @@ use crate::error::Error;
 use crate::output::note;
 
 /// The last words of the commands that change nothing. Any other command counts as a change.
-const READING_COMMANDS: [&str; 20] = [
+const READING_COMMANDS: [&str; 19] = [
     "audit",
     "check-stop",
     "describe",
     "export",
-    "flows",
     "health",
     "inflows",
     "inspect",

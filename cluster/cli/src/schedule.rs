@@ -180,7 +180,7 @@ fn named(queue: &str, name: &str) -> Record {
 }
 
 fn records(queue: &str, schedules: Vec<ScheduleStatus>) -> Vec<Record> {
-    let record = |ScheduleStatus { schedule, next_ms, last_ms, paused, suspended }| {
+    let record = |ScheduleStatus { schedule, next_ms, last_ms, paused }| {
         let Schedule { name, cron, time_zone, body, attributes, group } =
             schedule.unwrap_or_default();
         let record = named(queue, &name)
@@ -189,7 +189,6 @@ fn records(queue: &str, schedules: Vec<ScheduleStatus>) -> Vec<Record> {
             .with_time("next_ms", next_ms)
             .with_time("last_ms", last_ms)
             .with("paused", paused)
-            .with("suspended", suspended)
             .with("group", group)
             .wide();
         with_content(record, &attributes, &body)

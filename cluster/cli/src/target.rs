@@ -413,6 +413,7 @@ async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
         }
         return Err(Error::Other(format!("no node responds: {reason}")));
     }
+    cluster.app.iter().for_each(|node| connection::mark_as_app(&node.grpc));
     add_unreachable(&mut cluster, &unreachable, are_members_known);
     Ok(cluster)
 }
@@ -465,7 +466,10 @@ fn add_reported_nodes(cluster: &mut ClusterFile, status: &StatusReply, server: &
         addresses.insert(member.node.clone(), member.grpc.clone());
     }
     addresses.entry(status.node.clone()).or_insert_with(|| server.to_owned());
-    let list = cluster.of_mut(NodeEntry::kind_of(&status.node));
+    // A payment node must not name the nodes that get the key pair.
+    let kind =
+        if connection::is_app(server) { NodeKind::App } else { NodeEntry::kind_of(&status.node) };
+    let list = cluster.of_mut(kind);
     for (node, grpc) in addresses {
         if !list.iter().any(|listed| listed.node == node) {
             list.push(entry(&node, &grpc));

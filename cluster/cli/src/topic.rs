@@ -301,7 +301,7 @@ pub(crate) enum SubscriptionCommand {
         confirmation: Confirmation,
     },
     /// Delete a subscription. It still delivers its waiting messages, unless that fails for a minute. A
-    /// suspended one drops them.
+    /// paused one drops them.
     #[command(after_help = "Example: tercet subscription delete news sport")]
     Delete {
         /// Name of the topic.
@@ -451,9 +451,9 @@ pub(crate) async fn run_subscription(
             let current =
                 client.get_subscription(&topic, &name).await.map_err(Error::topic(&topic))?;
             let mut loss = String::new();
-            if current.suspended && current.waiting > 0 {
+            if current.paused && current.waiting > 0 {
                 loss = format!(
-                    "\nIt is suspended, so its {} waiting messages are dropped.",
+                    "\nIt is paused, so its {} waiting messages are dropped.",
                     current.waiting
                 );
             } else if current.waiting > 0 {

@@ -59,7 +59,7 @@ pub struct HealthReport {
 pub struct ExpiringCertificate {
     /// The node that uses it.
     pub node: String,
-    /// "certificate" or "certificate authority".
+    /// Such as "certificate" or "certificate authority".
     pub what: &'static str,
     /// Whole days.
     pub days_left: u64,
@@ -244,6 +244,10 @@ impl HealthReport {
         for (what, seconds_left) in [
             ("certificate", certificate.seconds_left),
             ("certificate authority", certificate.authority_seconds_left),
+            (
+                "certificate of its load balancer",
+                certificate.load_balancer_seconds_left.unwrap_or(u64::MAX),
+            ),
         ] {
             let days_left = seconds_left / SECONDS_PER_DAY;
             if days_left < MIN_CERTIFICATE_DAYS {
@@ -652,6 +656,7 @@ mod tests {
     fn a_certificate_that_ends_soon_or_cannot_be_reloaded_is_a_warning() {
         let report = report_after(|[node, ..]| {
             node.certificate = Some(CertificateStatus {
+                load_balancer_seconds_left: None,
                 seconds_left: 29 * SECONDS_PER_DAY,
                 authority_seconds_left: 30 * SECONDS_PER_DAY,
                 reload_error: "no key".to_owned(),

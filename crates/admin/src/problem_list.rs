@@ -10,8 +10,8 @@ const CRITICAL_CERTIFICATE_DAYS: u64 = 7;
 /// It shows the details of any problem of the cluster.
 const STATUS_COMMAND: &str = "tercet cluster status";
 
-/// Service or messages are lost, or will be soon.
-const CRITICAL: &str = "critical";
+/// The severity if service or messages are lost, or will be soon.
+pub const CRITICAL: &str = "critical";
 const WARNING: &str = "warning";
 /// Somebody has chosen it, and may forget it.
 const INFO: &str = "info";
@@ -27,12 +27,12 @@ pub enum ProblemKind {
     MessagesExpired,
     /// A reason of the health while all shards serve.
     Degraded,
-    /// A certificate ends soon.
-    Certificate,
+    /// A certificate, a key pair or secret that is in use, or an override ends soon.
+    Expiring,
     /// The target queue of dead letters or of a subscription takes no messages.
     NotDelivered,
-    /// The creator of a flow has lost a permission.
-    Suspended,
+    /// A subscription or a dead-letter policy is paused, and its messages pile up.
+    FlowPaused,
     /// The endpoint of a subscription takes no messages.
     SubscriptionFailing,
     /// Half messages wait long for a commit or a rollback.
@@ -64,9 +64,9 @@ impl ProblemKind {
         Self::MessagesExpiring,
         Self::MessagesExpired,
         Self::Degraded,
-        Self::Certificate,
+        Self::Expiring,
         Self::NotDelivered,
-        Self::Suspended,
+        Self::FlowPaused,
         Self::SubscriptionFailing,
         Self::UndecidedTransactions,
         Self::BlockedGroup,
@@ -88,9 +88,9 @@ impl ProblemKind {
             Self::MessagesExpiring => "messages_expiring",
             Self::MessagesExpired => "messages_expired",
             Self::Degraded => "degraded",
-            Self::Certificate => "certificate",
+            Self::Expiring => "expiring",
             Self::NotDelivered => "not_delivered",
-            Self::Suspended => "suspended",
+            Self::FlowPaused => "flow_paused",
             Self::SubscriptionFailing => "subscription_failing",
             Self::UndecidedTransactions => "undecided_transactions",
             Self::BlockedGroup => "blocked_group",
@@ -187,11 +187,11 @@ fn of_certificate(certificate: &ExpiringCertificate) -> Problem {
     let ExpiringCertificate { node, what, days_left } = certificate;
     let mut problem = Problem {
         reason: format!("node {node}: the {what} expires soon"),
-        details: format!("Whole days left: {days_left}. After that, nobody accepts the node."),
+        details: format!("Whole days left: {days_left}. After that, nobody accepts it."),
         advice: "Write the bundles again with `tercet cluster bundle DIR`, and install them. With Helm, read \
-                 the log of the admin pod, which renews them. Otherwise see docs/operate/certificates.md.".to_owned(),
+                 the log of the admin pod, which renews them. For your own certificates, see docs/operate/certificates.md.".to_owned(),
         command: "tercet cert status".to_owned(),
-        ..ProblemKind::Certificate.problem()
+        ..ProblemKind::Expiring.problem()
     };
     if *days_left < CRITICAL_CERTIFICATE_DAYS {
         CRITICAL.clone_into(&mut problem.severity);

@@ -1,10 +1,11 @@
 //! The settings of a bucket, from the `AWS_` variables. They are checked here, because `object_store`
 //! panics at its first request if one of them does not fit into a URL or a header.
 
-use hyper::Uri;
+use http::Uri;
 use object_store::aws::AmazonS3Builder;
 
 const NO_METADATA: &str = "AWS_EC2_METADATA_DISABLED";
+const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"];
 /// Without any of these, the credentials are those of the EC2 instance.
 const CREDENTIAL_SOURCES: [&str; 5] = [
     "AWS_ACCESS_KEY_ID",
@@ -29,17 +30,25 @@ fn settings(variables: impl Iterator<Item = (String, String)>) -> Result<AmazonS
     let mut builder = AmazonS3Builder::new();
     let mut may_ask_instance = true;
     let mut has_credentials = false;
+    let mut has_plain_endpoint = false;
+    let mut allows_http = false;
     for (name, value) in
         variables.filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty())
     {
         may_ask_instance &= name != NO_METADATA || !value.eq_ignore_ascii_case("true");
         has_credentials |= CREDENTIAL_SOURCES.contains(&name.as_str());
+        has_plain_endpoint |= ENDPOINTS.contains(&name.as_str()) && value.starts_with("http:");
+        allows_http |= name == "AWS_ALLOW_HTTP" && value.eq_ignore_ascii_case("true");
         let Ok(key) = name.to_ascii_lowercase().parse() else { continue };
         if let Some(expected) = problem(&name, &value) {
             return Err(format!("{name} is invalid: expected {expected}"));
         }
         builder = builder.with_config(key, value);
     }
+    if has_plain_endpoint && !allows_http {
+        return Err("AWS_ENDPOINT_URL has no TLS; use https, or set AWS_ALLOW_HTTP=true".to_owned());
+    }
+
     // `object_store` does not know this variable, and would call the metadata service.
     if !has_credentials && !may_ask_instance {
         return Err(format!(
@@ -81,7 +90,7 @@ mod tests {
     #[test]
     fn a_setting_that_fits_into_no_request_is_refused() {
         for (name, value, is_valid) in [
-            ("AWS_ENDPOINT_URL", "http://127.0.0.1:8333", true),
+            ("AWS_ENDPOINT_URL", "http://127.0.0.1:8333", false),
             ("AWS_ENDPOINT_URL", "https://[::1]/s3/", true),
             ("AWS_ENDPOINT_URL", "", true),
             ("AWS_ENDPOINT_URL", "127.0.0.1:8333", false),

@@ -1,4 +1,4 @@
-//! The key of a cluster's backups. It encrypts them, and its holder may ask the nodes for their files.
+//! The key of a cluster's backups. It encrypts them, and a queue node that has it may ask all nodes for their files.
 //!
 //! ```text
 //!  sealed object:  random nonce, 12 bytes | AES-256-GCM | tag, 16 bytes
@@ -18,7 +18,7 @@ use crate::error::BackupError;
 /// The published key of local clusters, which give every caller all permissions anyway.
 pub const LOCAL_KEY: &str = "local";
 /// The id in the credentials of a backup.
-const CREDENTIALS_ID: &str = "backup";
+pub(crate) const CREDENTIALS_ID: &str = "backup";
 const MIN_KEY_CHARS: usize = 32;
 /// A node looks at only this many of a caller's keys.
 const MAX_PROVED_KEYS: usize = 4;

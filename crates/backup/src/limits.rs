@@ -44,8 +44,8 @@ pub(crate) const TRANSFER_RETRY_TIME: Duration = Duration::from_secs(5 * 60);
 pub(crate) const SOURCE_ATTEMPTS: usize = 3;
 /// The time for one operation on a target, with its retries. A mounted directory can hang, too.
 pub(crate) const OPERATION_TIMEOUT: Duration = Duration::from_secs(150);
-/// The largest response of a bucket.
-pub(crate) const MAX_RESPONSE_BYTES: usize = 512 * 1024 * 1024;
+/// The largest object that is read.
+pub(crate) const MAX_OBJECT_BYTES: u64 = 512 * 1024 * 1024;
 /// The header of a manifest lies within this many bytes.
 pub(crate) const MAX_HEADER_BYTES: u64 = 64 * 1024;
 /// The shortest interval of scheduled backups.

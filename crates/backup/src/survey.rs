@@ -14,6 +14,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 use crate::error::BackupError;
+use crate::key::CREDENTIALS_ID;
 use crate::key::{BackupKey, BackupKeys};
 use crate::limits::{KEEPALIVE, NODE_TIMEOUT};
 
@@ -61,8 +62,12 @@ impl Cluster {
             }
             Err(_) => return Err(silent(grpc)),
         };
-        let credentials =
-            CallCredentials::new(self.credentials.as_ref(), grpc, !connector.is_plain());
+        // A payment node must not learn a key pair of the queue.
+        let credentials = self
+            .credentials
+            .as_ref()
+            .filter(|it| *kind == NodeKind::Queue || it.id() == CREDENTIALS_ID);
+        let credentials = CallCredentials::new(credentials, grpc, !connector.is_plain());
         Ok(InterceptedService::new(channel, credentials))
     }
 

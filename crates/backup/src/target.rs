@@ -26,7 +26,8 @@ use crate::bucket::settings_from_env;
 use crate::error::BackupError;
 use crate::http::Connector;
 use crate::limits::{
-    MAX_HEADER_BYTES, OPERATION_TIMEOUT, REQUEST_RETRIES, REQUEST_TIMEOUT, TRANSFER_RETRY_TIME,
+    MAX_HEADER_BYTES, MAX_OBJECT_BYTES, OPERATION_TIMEOUT, REQUEST_RETRIES, REQUEST_TIMEOUT,
+    TRANSFER_RETRY_TIME,
 };
 use crate::manifest::{Header, decode_header, manifest_path};
 
@@ -195,7 +196,15 @@ impl Target {
 
     /// Errors: `Damaged` if the object is missing.
     pub(crate) async fn get(&self, path: &str) -> Result<Bytes, BackupError> {
-        self.run(path, async { self.store.get(&Path::from(path)).await?.bytes().await }).await
+        let read = async {
+            let object = self.store.get(&Path::from(path)).await?;
+            if object.meta.size > MAX_OBJECT_BYTES {
+                let source = "the object is larger than any part of a backup".into();
+                return Err(object_store::Error::Generic { store: "backup", source });
+            }
+            object.bytes().await
+        };
+        self.run(path, read).await
     }
 
     /// Errors: `Overtaken` if the object exists, and `mode` forbids that.

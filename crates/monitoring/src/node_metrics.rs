@@ -12,7 +12,7 @@ use tercet_machine::ShardId;
 use tercet_net::{Acceptor, TlsIdentity};
 use tercet_proto::admin::v1::Problem;
 use tercet_replica::{FsyncDurations, RaftNode, Role, ShardStatus};
-use tercet_telemetry::{Labels, MetricsPage, seconds, span_counts};
+use tercet_telemetry::{Labels, MetricsPage, failed_authentications, seconds, span_counts};
 
 /// The label `shard`.
 #[must_use]
@@ -38,6 +38,8 @@ pub fn add_node_metrics(
     page.counter("peer_calls", "Calls to other nodes", traffic.calls.load(Ordering::Relaxed));
     let help = "Bytes of the calls to other nodes and of their responses";
     page.counter("peer_bytes", help, traffic.bytes.load(Ordering::Relaxed));
+    let help = "Calls and sign-ins with a missing, wrong or expired credential";
+    page.counter("authentication_failures", help, failed_authentications());
     add_tls(page, identity, listeners);
     if let Some(spans) = span_counts() {
         page.gauge("trace_spans_pending", "Spans that wait for export", spans.pending);

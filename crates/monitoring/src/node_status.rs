@@ -64,6 +64,7 @@ pub fn node_status(
         certificate: identity.status().map(|status| CertificateStatus {
             seconds_left: status.seconds_left,
             authority_seconds_left: status.authority_seconds_left,
+            load_balancer_seconds_left: identity.balancer_seconds_left(),
             renewed: status.renewed,
             reload_error: status.reload_error.unwrap_or_default(),
         }),

@@ -2,19 +2,32 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use http::HeaderMap;
+use parking_lot::Mutex;
 
 use crate::acceptor::Acceptor;
+use crate::peer_stream::PeerInfo;
 use tercet_tls::CertName;
 use tercet_tls::Connector;
 use tercet_tls::Protocol;
 use tercet_tls::TlsError;
 use tercet_tls::{CertReloader, CertStatus};
 
+/// In this header of its health checks, a load balancer says when its own certificate expires. No node sees that
+/// certificate. Units: seconds since the Unix epoch.
+const BALANCER_EXPIRY_HEADER: &str = "tercet-certificate-expires";
+/// How long such a report counts.
+const BALANCER_REPORT_AGE: Duration = Duration::from_secs(30);
+
 /// A node's TLS identity. Without certificates, all its connections are plain.
 #[derive(Clone, Debug)]
 pub struct TlsIdentity {
     service: &'static str,
     certificates: Option<Arc<CertReloader>>,
+    /// The earliest expiry that a load balancer has reported, and when it did so last.
+    balancer_expiry: Arc<Mutex<Option<(u64, Instant)>>>,
 }
 
 impl TlsIdentity {
@@ -28,7 +41,7 @@ impl TlsIdentity {
         let certificates = folder
             .map(|folder| CertReloader::open(folder, Some(CertName::node(service, number))))
             .transpose()?;
-        Ok(Self { service, certificates })
+        Ok(Self { service, certificates, balancer_expiry: Arc::default() })
     }
 
     /// The program that the node runs: `queue` or `app`.
@@ -65,6 +78,30 @@ impl TlsIdentity {
     #[must_use]
     pub fn status(&self) -> Option<CertStatus> {
         self.certificates.as_ref().map(|certificates| certificates.status())
+    }
+
+    /// Records when the certificate of a trusted load balancer expires, if its health check says so.
+    pub fn record_health_check(&self, peer: &PeerInfo, headers: &HeaderMap) {
+        // A request that it only passes on has the headers of a client.
+        if !peer.is_proxy() || headers.contains_key("x-forwarded-for") {
+            return;
+        }
+        let header = headers.get(BALANCER_EXPIRY_HEADER).and_then(|value| value.to_str().ok());
+        let Some(expiry_s) = header.and_then(|text| text.parse().ok()) else { return };
+
+        let mut known = self.balancer_expiry.lock();
+        if known
+            .is_none_or(|(earliest, at)| expiry_s <= earliest || at.elapsed() > BALANCER_REPORT_AGE)
+        {
+            *known = Some((expiry_s, Instant::now()));
+        }
+    }
+
+    /// The time until the first certificate of a load balancer expires, if any has reported that.
+    #[must_use]
+    pub fn balancer_seconds_left(&self) -> Option<u64> {
+        let (expiry_s, at) = (*self.balancer_expiry.lock())?;
+        (at.elapsed() <= BALANCER_REPORT_AGE).then(|| tercet_tls::seconds_until(expiry_s))
     }
 
     /// Reloads certificates whenever they change. Returns only if the node has none.

@@ -76,6 +76,21 @@ impl PeerInfo {
         }
     }
 
+    /// Whether the peer has the certificate of a queue node.
+    #[must_use]
+    pub fn is_queue_node(&self) -> bool {
+        self.names
+            .iter()
+            .any(|name| matches!(name, CertName::Node { service, .. } if service == "queue"))
+    }
+
+    /// Whether the backup key counts as a credential of this peer. A backup pauses writes, and the key is also on
+    /// the payment nodes and wherever backups are read. Without TLS, a node listens only on loopback.
+    #[must_use]
+    pub fn may_take_backups(&self) -> bool {
+        self.is_queue_node() || !self.has_tls
+    }
+
     /// The `caller` in audit logs, such as `certificate client operator`. Only local peers may make
     /// audited calls without credentials, so a peer without a certificate is `loopback`.
     #[must_use]

@@ -7,15 +7,19 @@
 //! Invariant: a line holds no secret, no URL that may contain one, and nothing of a message.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hasher as _};
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
 /// The target of the events in `tracing`.
 pub(crate) const TARGET: &str = "audit";
-/// Logged fields are truncated to this length. No valid name is longer.
-const MAX_TEXT_BYTES: usize = 256;
+/// The texts of failures and of repeats are shortened to this length.
+const MAX_TEXT_BYTES: usize = 1_024;
+/// That for the details of a change or a read. It is above all that a valid request has.
+const MAX_DETAILS_BYTES: usize = 1024 * 1024;
 const WINDOW: Duration = Duration::from_secs(60);
 /// Kinds of failures in one window: of one caller or address, and of all authenticated callers or
 /// all others.
@@ -25,6 +29,24 @@ const MAX_FAILURES: usize = 2_000;
 const MAX_READS: usize = 10_000;
 
 static CURRENT: Mutex<Option<Window>> = Mutex::new(None);
+static FAILED_AUTHENTICATIONS: AtomicU64 = AtomicU64::new(0);
+
+/// How many events of the kind [`AuditKind::Unauthenticated`] this process has had.
+pub fn failed_authentications() -> u64 {
+    FAILED_AUTHENTICATIONS.load(Ordering::Relaxed)
+}
+
+/// Says so if it cuts anything. The hash keeps different texts different.
+fn shorten(text: &mut String, max_bytes: usize) {
+    if text.len() <= max_bytes {
+        return;
+    }
+
+    let (kept, rest) = text.split_at(text.floor_char_boundary(max_bytes));
+    let mut hasher = DefaultHasher::new();
+    hasher.write(rest.as_bytes());
+    *text = format!("{kept}… [{} bytes cut, hash {:016x}]", rest.len(), hasher.finish());
+}
 
 /// One line of the audit log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +59,8 @@ pub struct AuditEvent {
     pub operation: String,
     /// What the call is about, such as the name of a queue.
     pub subject: String,
+    /// The fields of the request, and the ids in its reply; see [`crate::AuditFields`].
+    pub details: String,
     /// `done`, `refused`, `not-applied` or `unknown`.
     pub outcome: &'static str,
     /// The text of the failure.
@@ -69,8 +93,14 @@ impl AuditEvent {
     pub fn log(mut self, kind: AuditKind) {
         let texts = [&mut self.caller, &mut self.operation, &mut self.subject];
         for text in texts.into_iter().chain(&mut self.error) {
-            text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
+            shorten(text, MAX_TEXT_BYTES);
         }
+        let has_happened = matches!(kind, AuditKind::Change | AuditKind::Read);
+        shorten(&mut self.details, if has_happened { MAX_DETAILS_BYTES } else { MAX_TEXT_BYTES });
+        if kind == AuditKind::Unauthenticated {
+            FAILED_AUTHENTICATIONS.fetch_add(1, Ordering::Relaxed);
+        }
+
         let new = match (kind, tokio::runtime::Handle::try_current()) {
             (AuditKind::Change, _) | (_, Err(_)) => Some(self),
             (_, Ok(runtime)) => {
@@ -86,12 +116,20 @@ impl AuditEvent {
         }
     }
 
+    /// The form in which a window remembers it.
+    fn summary(&self) -> Self {
+        let mut summary = self.clone();
+        shorten(&mut summary.details, MAX_TEXT_BYTES);
+        summary
+    }
+
     fn write(&self, repeats: Option<u64>) {
-        let Self { caller, address, operation, subject, outcome, error } = self;
+        let Self { caller, address, operation, subject, details, outcome, error } = self;
+        let details = Some(details.as_str()).filter(|it| !it.is_empty());
         // Written as quoted strings: a caller may choose a name with line breaks.
         let (caller, subject, error) = (caller.as_str(), subject.as_str(), error.as_deref());
         let (operation, address) = (operation.as_str(), address.map(tracing::field::display));
-        tracing::info!(target: TARGET, caller, address, operation, subject, outcome, error, repeats);
+        tracing::info!(target: TARGET, caller, address, operation, subject, outcome, error, repeats, details);
     }
 }
 
@@ -106,7 +144,7 @@ async fn end_window() {
 impl Window {
     /// Returns the event that is to be logged now, if any.
     fn add(&mut self, mut event: AuditEvent, kind: AuditKind) -> Option<AuditEvent> {
-        if !self.repeats.contains_key(&event) {
+        if !self.repeats.contains_key(&event.summary()) {
             let count = self.by_kind.entry(kind).or_default();
             let suppressed = AuditEvent { outcome: "suppressed", ..AuditEvent::default() };
             if kind == AuditKind::Read {
@@ -129,12 +167,11 @@ impl Window {
                 }
             }
         }
-        if let Some(repeats) = self.repeats.get_mut(&event) {
+        if let Some(repeats) = self.repeats.get_mut(&event.summary()) {
             *repeats += 1;
             return None;
         }
-        // A clone has no spare capacity, which a truncated text does.
-        self.repeats.insert(event.clone(), 0);
+        self.repeats.insert(event.summary(), 0);
         Some(event)
     }
 }

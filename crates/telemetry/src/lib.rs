@@ -10,13 +10,15 @@
 //! Clients create spans too, so the macros for spans are in [`tercet_proto::traces`].
 
 mod audit;
+mod audit_fields;
 mod exporter;
 mod log_writer;
 mod metrics_access;
 mod metrics_page;
 mod subscriber;
 
-pub use audit::{AuditEvent, AuditKind};
+pub use audit::{AuditEvent, AuditKind, failed_authentications};
+pub use audit_fields::{AuditFields, origin_of};
 pub use exporter::{SCOPE, SpanCounts, is_tracing, span_counts};
 pub use metrics_access::MetricsAccess;
 pub use metrics_page::{CONTENT_TYPE, Labels, MetricsPage, seconds};

@@ -199,7 +199,7 @@ fn read_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
 }
 
 /// When a certificate expires, in Unix seconds. webpki checks that time, but does not expose it.
-fn not_after_s(certificate: &[u8]) -> Option<u64> {
+pub(crate) fn not_after_s(certificate: &[u8]) -> Option<u64> {
     let certificate: x509_cert::Certificate = x509_cert::der::Decode::from_der(certificate).ok()?;
     Some(certificate.tbs_certificate.validity.not_after.to_unix_duration().as_secs())
 }

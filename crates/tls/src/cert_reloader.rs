@@ -80,6 +80,12 @@ pub struct CertStatus {
     pub reload_error: Option<String>,
 }
 
+/// The time that a certificate has left, by the clock with which TLS checks it. Units: seconds; `expiry_s` since 1970.
+#[must_use]
+pub fn seconds_until(expiry_s: u64) -> u64 {
+    expiry_s.saturating_sub(UnixTime::now().as_secs())
+}
+
 impl CertReloader {
     /// Loads a directory, or only a file of authorities.
     /// `expected_name` is the node for which the certificate must be issued.
@@ -109,7 +115,6 @@ impl CertReloader {
     pub fn status(&self) -> CertStatus {
         let configs = self.configs();
         let state = self.state.lock();
-        let seconds_until = |expiry_s: u64| expiry_s.saturating_sub(UnixTime::now().as_secs());
         let (own_seconds_left, authority_seconds_left) =
             (seconds_until(configs.own_expiry_s), seconds_until(configs.authority_expiry_s));
         let seconds_left = own_seconds_left.min(authority_seconds_left);
@@ -165,7 +170,7 @@ impl CertReloader {
         state.stamps = stamps;
         match TlsConfigs::read(&self.folder, self.expected_name.as_ref(), &self.clock) {
             Ok(configs) => {
-                let days = configs.own_expiry_s.saturating_sub(UnixTime::now().as_secs()) / 86_400;
+                let days = seconds_until(configs.own_expiry_s) / 86_400;
                 tracing::info!(folder = %self.folder.display(), days, "certificates reloaded");
                 *self.configs.write() = Arc::new(configs);
                 state.renewed += 1;

@@ -21,6 +21,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tonic::transport::{Channel, Endpoint};
 use tower_service::Service;
 
+use crate::cert_files::names;
 use crate::cert_name::CertName;
 use crate::cert_reloader::CertReloader;
 use crate::dialer::{Dialer, Stream};
@@ -37,6 +38,7 @@ pub struct Connector {
     /// The name that the server's certificate must have. With `None`, it is the host name.
     name: Option<CertName>,
     dialer: Option<Dialer>,
+    observer: Option<fn(&str, &[CertName])>,
 }
 
 impl Connector {
@@ -44,7 +46,7 @@ impl Connector {
     /// name.
     #[must_use]
     pub fn new(certificates: Option<Arc<CertReloader>>) -> Self {
-        Self { certificates, name: None, dialer: None }
+        Self { certificates, name: None, dialer: None, observer: None }
     }
 
     /// A connector that expects `name` in the server's certificate, instead of the server's host
@@ -58,6 +60,13 @@ impl Connector {
     #[must_use]
     pub fn with_dialer(self, dialer: Dialer) -> Self {
         Self { dialer: Some(dialer), ..self }
+    }
+
+    /// A connector that shows `observer` the address of each server and the names in its certificate, before the
+    /// connection is used.
+    #[must_use]
+    pub fn with_observer(self, observer: fn(&str, &[CertName])) -> Self {
+        Self { observer: Some(observer), ..self }
     }
 
     /// Whether connections are not encrypted.
@@ -104,6 +113,12 @@ impl Connector {
         config.alpn_protocols = protocol.alpn();
         let handshake = async {
             let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
+            if let Some(observer) = self.observer
+                && let Some([leaf, ..]) = stream.get_ref().1.peer_certificates()
+            {
+                observer(address, &names(leaf));
+            }
+
             let mut head = Vec::new();
             if protocol == Protocol::Grpc {
                 head.resize(HEAD_BYTES, 0);

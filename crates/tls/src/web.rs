@@ -3,11 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use webpki::EndEntityCert;
+
+use crate::cert_files::not_after_s;
 
 /// Files with the system's trusted certificate authorities. Debian and Alpine use the first path,
 /// Fedora the second, and macOS the third.
@@ -20,10 +23,10 @@ pub fn system_authorities() -> Option<&'static Path> {
     SYSTEM_ROOTS.iter().map(Path::new).find(|file| file.is_file())
 }
 
-/// A connector that trusts the system's authorities and those in `files` (PEM).
+/// The settings of a client that trusts the system's authorities and those in `files` (PEM).
 ///
 /// Errors: a file is unreadable or has no certificate. The text begins with its path.
-pub fn web_connector(files: &[PathBuf]) -> Result<TlsConnector, String> {
+pub fn web_client_config(files: &[PathBuf]) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
     // Without a system file, public servers are not trusted.
     let system_roots = system_authorities().and_then(|file| read_certificates(file).ok());
@@ -41,7 +44,27 @@ pub fn web_connector(files: &[PathBuf]) -> Result<TlsConnector, String> {
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder =
         builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-    Ok(TlsConnector::from(Arc::new(builder.with_root_certificates(roots).with_no_client_auth())))
+    Ok(builder.with_root_certificates(roots).with_no_client_auth())
+}
+
+/// Checks the certificate of a web server: its chain and its private key, as PEM. Returns when it expires, in
+/// seconds since the Unix epoch.
+///
+/// Errors: why no client would accept it for `host`, whatever its authority is.
+pub fn check_web_certificate(pem: &str, host: &str) -> Result<u64, String> {
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
+    let leaf = chain.first().ok_or("it has no certificate in the format PEM")?.clone();
+    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| "it has no private key")?;
+    CertifiedKey::from_der(chain, key, &ring::default_provider())
+        .map_err(|error| format!("its key does not fit its first certificate: {error}"))?;
+
+    let name = ServerName::try_from(host).map_err(|error| error.to_string())?;
+    EndEntityCert::try_from(&leaf)
+        .and_then(|parsed| parsed.verify_is_valid_for_subject_name(&name))
+        .map_err(|_| format!("its certificate is not for the name {host}"))?;
+
+    let expiry_s = not_after_s(&leaf).filter(|end| *end > UnixTime::now().as_secs());
+    expiry_s.ok_or_else(|| "its certificate has expired".to_owned())
 }
 
 fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {

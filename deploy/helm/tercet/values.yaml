@@ -111,7 +111,7 @@ existingSecrets:
   sessionKey: ""
   # RELEASE-metrics, entry `token`.
   metricsToken: ""
-  # RELEASE-authority, entries ca.crt and ca.key as `tercet cert init` writes them.
+  # RELEASE-authority, entries ca.crt and ca.key as `tercet cluster init` writes them to secrets/ca.
   authority: ""
   # Whether you provide RELEASE-SERVER-N-tls and RELEASE-operator-tls, each with ca.crt, tls.crt and tls.key.
   certificates: false

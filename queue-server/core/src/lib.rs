@@ -69,7 +69,7 @@ pub use model::departure::Departure;
 pub use model::event::{EventKind, QueueEvent};
 pub use model::filter::keys::FilterKind;
 pub use model::filter::policy::FilterScope;
-pub use model::flow::Flow;
+pub use model::flow::{Creator, Flow};
 pub use model::idempotency_key::IdempotencyKey;
 pub use model::ids::{DeliveryNumber, MessageId, QueueId, TopicId};
 pub use model::message::{Header, MessageRow, Origin, TopicOrigin, UniqueMode};

@@ -13,6 +13,8 @@ pub const MAX_QUEUES: usize = 10_000;
 pub const MAX_TOPICS: usize = 1_000;
 /// Subscriptions of one topic (CMQ, 2023: 500).
 pub const MAX_SUBSCRIPTIONS_PER_TOPIC: usize = 500;
+/// Those of one guest. Its copies of the largest message stay below [`MAX_PUBLISH_BYTES`].
+pub const MAX_GUEST_SUBSCRIPTIONS: usize = 50;
 /// Subscriptions of one shard: each has a queue.
 pub const MAX_SUBSCRIPTIONS: usize = 10_000;
 /// Live queues, those of topics and subscriptions, and deleted queues that are not erased yet.
@@ -168,9 +170,6 @@ pub(crate) const MAX_PREVIEWED_ROWS: usize = 5_000;
 /// How long a removed subscription keeps an expired message that its dead-letter queue does not
 /// accept. Units: seconds.
 pub const DEAD_LETTER_GRACE_S: u32 = MAX_RETENTION_S - MAX_TOPIC_RETENTION_S;
-/// How long a suspended subscription keeps a message. Its messages count against the quota of its topic, so
-/// a subscriber that has left must not keep them for ever. Units: milliseconds.
-pub const MAX_SUSPENSION_MS: u64 = DEAD_LETTER_GRACE_S as u64 * 1_000;
 /// Lanes whose ready messages are counted for waiting receives, if tenants have limits.
 pub const READY_LANES_COUNTED: usize = 32;
 /// Schedules of one queue.
@@ -212,6 +211,12 @@ pub const MAX_FILTER_KEYS: usize = 5;
 pub const MAX_FILTER_PATH_BYTES: usize = 1_024;
 /// Combinations of values in a filter policy (SNS: the same).
 pub const MAX_FILTER_COMPLEXITY: usize = 150;
+/// Comparisons of a filter policy. All exact values of a key are one, and each other pattern is one.
+pub const MAX_FILTER_COMPARISONS: usize = 150;
+/// To ignore the case of a value costs as much as so many comparisons.
+pub(crate) const LOWER_CASE_COMPARISONS: usize = 15;
+/// Comparisons of all filter policies that one guest has on a topic.
+pub const MAX_GUEST_COMPARISONS: usize = 2 * MAX_FILTER_COMPARISONS;
 /// Stars in one `wildcard` rule.
 pub const MAX_WILDCARDS: usize = 3;
 /// Nesting of a filter policy, and of a body that it can match.
@@ -241,6 +246,8 @@ pub const DECAY_RETRIES: u32 = 176;
 /// If the target queue of a subscription is missing or full, forwarding is retried after 1 s, 2 s,
 /// 4 s and so on, up to this.
 pub const MAX_FORWARD_RETRY_MS: u64 = 60_000;
+/// The same for a quota, which has room again as soon as the subscriber's workers go on.
+pub(crate) const MAX_QUOTA_RETRY_MS: u64 = 4_000;
 /// How long pushes are also signed with the previous secret after a rotation, so that subscribers
 /// have time to switch.
 pub const SECRET_OVERLAP_MS: u64 = 86_400_000;

@@ -28,6 +28,8 @@ pub struct WrappedKeys {
     pub revision: u64,
     /// The oldest first. The last one seals.
     pub keys: Vec<WrappedKey>,
+    /// The key that signs the notifications of SNS, once one was needed. One of the data keys seals it.
+    pub signing_key: Option<EncryptedSecret>,
 }
 
 impl Tagged for WrappedKeys {}
@@ -52,7 +54,7 @@ impl WrappedKeys {
         if new.keys.len() > MAX_DATA_KEYS {
             return Err(DirectoryRefusal::TooManyDataKeys);
         }
-        *self = Self { revision: new.revision.saturating_add(1), keys: new.keys };
+        *self = Self { revision: new.revision.saturating_add(1), ..new };
         rows.put(Key::from_static(&[ROW]), self.to_bytes());
         Ok(())
     }

@@ -9,9 +9,9 @@ use tercet_machine::{
     Key, Layout, LoadError, RowSource, Rows, Tagged, TimestampMs, key_with_name, scan_kind,
 };
 use tercet_queue_core::limits::MAX_NAME_CHARS;
-use tercet_queue_core::{EncryptedSecret, is_pattern, matches_pattern};
+use tercet_queue_core::{Creator, EncryptedSecret, is_pattern, matches_pattern};
 
-use crate::limits::{MAX_GRANTS, MAX_KEY_ID_BYTES, MAX_KEY_PAIRS, MAX_PREDECESSORS};
+use crate::limits::{MAX_EDITORS, MAX_FORMER_SECRETS, MAX_GRANTS, MAX_KEY_ID_BYTES, MAX_KEY_PAIRS};
 use crate::roles::{Trust, is_role_id};
 
 /// The first byte of the row key of a key pair.
@@ -61,8 +61,8 @@ pub struct KeyPair {
     pub id: String,
     /// The secret half.
     pub secret: EncryptedSecret,
-    /// The secret before the last rotation, and until when it is valid.
-    pub former: Option<(EncryptedSecret, TimestampMs)>,
+    /// The secrets before the last rotations, and until when each is valid.
+    pub former: Vec<(EncryptedSecret, TimestampMs)>,
     /// Its permissions.
     pub grants: Vec<Grant>,
     /// When the pair was created.
@@ -77,8 +77,12 @@ pub struct KeyPair {
     pub last_used: Option<TimestampMs>,
     /// Set for a role. Its secret is shown to nobody, and signs its sessions.
     pub trust: Option<Trust>,
-    /// The ids of the pairs and roles whose flows it has taken over. They need not exist any more.
-    pub predecessors: Vec<String>,
+    /// Who has created it.
+    pub creator: Creator,
+    /// The ids of the last other credentials that have changed it, the oldest first.
+    pub changed_by: Vec<String>,
+    /// As `last_used`, for the former secrets.
+    pub former_last_used: Option<TimestampMs>,
 }
 
 impl Tagged for KeyPair {}
@@ -114,10 +118,67 @@ impl KeyPair {
         self.patterns(permission).any(|pattern| matches_pattern(pattern, queue))
     }
 
-    /// Whether the flows that `creator` has made are this pair's: its own, or handed over to it.
+    /// Sets the permissions on the patterns of `grants`, as [`KeyCommand::Grant`] does. Refuses: `KeyInvalid`, after
+    /// which the pair is of no use.
+    pub fn regrant(&mut self, grants: Vec<Grant>) -> Result<(), KeyRefusal> {
+        let are_valid = grants.iter().all(|grant| grant.permissions == 0 || grant.is_valid());
+        if grants.len() > 2 * MAX_GRANTS || !are_valid {
+            return Err(KeyRefusal::KeyInvalid);
+        }
+
+        for grant in grants {
+            self.grants.retain(|existing| existing.pattern != grant.pattern);
+            if grant.permissions != 0 {
+                self.grants.push(grant);
+            }
+        }
+        if self.grants.len() > MAX_GRANTS {
+            return Err(KeyRefusal::KeyInvalid);
+        }
+        Ok(())
+    }
+
+    /// Whether it has each grant of `other`, perhaps with more permissions.
     #[must_use]
-    pub fn answers_for(&self, creator: &str) -> bool {
-        self.id == creator || self.predecessors.iter().any(|id| id == creator)
+    pub fn includes(&self, other: &Self) -> bool {
+        other.grants.iter().all(|wanted| {
+            self.grants.iter().any(|own| {
+                own.pattern == wanted.pattern && wanted.permissions & !own.permissions == 0
+            })
+        })
+    }
+
+    fn record_change(&mut self, by: Creator) {
+        if by.credential == self.id || by.credential.is_empty() {
+            return;
+        }
+
+        self.changed_by.retain(|earlier| *earlier != by.credential);
+        if self.changed_by.len() == MAX_EDITORS {
+            self.changed_by.remove(0);
+        }
+        self.changed_by.push(by.credential);
+    }
+
+    /// A rotation may be repeated because its reply was lost. So it shortens no earlier overlap by more than asked.
+    fn rotate(
+        &mut self,
+        now: TimestampMs,
+        secret: EncryptedSecret,
+        overlap_ms: u64,
+    ) -> Result<(), KeyRefusal> {
+        let end = now.plus(overlap_ms);
+        self.former.push((core::mem::replace(&mut self.secret, secret), end));
+        self.former.retain_mut(|(_, until)| {
+            *until = end.min(*until);
+            now < *until
+        });
+
+        self.rotated = now;
+        if self.former.len() > MAX_FORMER_SECRETS {
+            return Err(KeyRefusal::TooManySecrets);
+        }
+        Ok(())
     }
 
     /// The patterns on which the key has a permission.
@@ -128,9 +189,9 @@ impl KeyPair {
 
     /// The secrets that are valid at `now`.
     pub fn secrets(&self, now: TimestampMs) -> impl Iterator<Item = &EncryptedSecret> {
-        let previous_secret =
-            self.former.as_ref().filter(move |(_, until)| now < *until).map(|(secret, _)| secret);
-        core::iter::once(&self.secret).chain(previous_secret)
+        let former =
+            self.former.iter().filter(move |(_, until)| now < *until).map(|(secret, _)| secret);
+        core::iter::once(&self.secret).chain(former)
     }
 }
 
@@ -150,16 +211,20 @@ pub enum KeyCommand {
         name: String,
         /// See [`KeyPair::expires`].
         expires: Option<TimestampMs>,
+        /// The caller.
+        by: Creator,
     },
-    /// Changes the secret. Refuses: `KeyInvalid`, `KeyMissing`.
+    /// Changes the secret. Refuses: `KeyInvalid`, `KeyMissing`, `TooManySecrets`.
     #[bilrost(tag(3), message)]
     Rotate {
         /// The public half.
         id: String,
         /// The new secret.
         secret: EncryptedSecret,
-        /// How long the former secret stays valid. Units: milliseconds.
+        /// How long former secrets stay valid at most. Units: milliseconds.
         overlap_ms: u64,
+        /// The caller.
+        by: Creator,
     },
     /// Changes the permissions on the given patterns. Grants for other patterns stay. Refuses:
     /// `KeyInvalid`, `KeyMissing`.
@@ -169,6 +234,8 @@ pub enum KeyCommand {
         id: String,
         /// The new permissions on each pattern; 0 removes the grant.
         grants: Vec<Grant>,
+        /// The caller.
+        by: Creator,
     },
     /// Deletes a pair. Refuses: `KeyMissing`.
     #[bilrost(tag(5), message)]
@@ -185,12 +252,16 @@ pub enum KeyCommand {
         name: Option<String>,
         /// The new expiry, if it changes. The time 0 removes it.
         expires: Option<TimestampMs>,
+        /// The caller.
+        by: Creator,
     },
     /// Records that these pairs were just used. Unknown ids are ignored.
     #[bilrost(tag(7), message)]
     RecordUse {
         /// Their public halves.
         ids: Vec<String>,
+        /// Those that were used with a former secret.
+        with_former: Vec<String>,
     },
     /// Creates a role. The other commands treat it as a pair. Refuses: `RoleInvalid`, and as `Create`.
     #[bilrost(tag(8), message)]
@@ -203,15 +274,18 @@ pub enum KeyCommand {
         grants: Vec<Grant>,
         /// Who may assume it.
         trust: Trust,
+        /// The caller.
+        by: Creator,
     },
-    /// Lets the flows of `from`, and those that it has taken over, go on with the permissions of `to`. Refuses:
-    /// `KeyInvalid`, `KeyMissing` for `to`, `TooManyPredecessors`.
+    /// Changes whom a role trusts. Refuses: `RoleInvalid`, `KeyMissing`.
     #[bilrost(tag(9), message)]
-    HandOver {
-        /// A pair or a role, which may have been deleted.
-        from: String,
-        /// Its successor.
-        to: String,
+    SetTrust {
+        /// `role/` and its name.
+        id: String,
+        /// Who may assume it.
+        trust: Trust,
+        /// The caller.
+        by: Creator,
     },
 }
 
@@ -230,8 +304,8 @@ pub enum KeyRefusal {
     TooManyKeys = 7,
     /// The name of a role, or whom it trusts, is invalid.
     RoleInvalid = 8,
-    /// The limit on the predecessors of a pair is reached.
-    TooManyPredecessors = 16,
+    /// The limit on the former secrets of a pair is reached.
+    TooManySecrets = 16,
 }
 
 bilrost::empty_state_via_for_overwrite!(KeyRefusal);
@@ -246,7 +320,10 @@ impl fmt::Display for KeyRefusal {
             Self::KeyExists => "a key pair or role with this id already exists",
             Self::KeyMissing => "no key pair or role has this id",
             Self::TooManyKeys => "the limit on keys is reached",
-            Self::TooManyPredecessors => "a key pair or role can take over from at most 256 others",
+            Self::TooManySecrets => {
+                "too many former secrets of this key pair are still valid; wait until one ends, or \
+                 end all with an overlap of 0s"
+            }
             Self::RoleInvalid => {
                 "a role has a name of up to 64 letters, digits and +=,.@_-, an issuer, an audience, a \
                  subject with at most one *, and sessions of 1 minute to 12 hours"
@@ -282,7 +359,7 @@ impl KeyPairs {
     pub(crate) fn set_time_back(&mut self, now: TimestampMs, set_back_ms: u64, rows: &mut Rows) {
         for pair in self.0.values_mut().filter(|pair| pair.rotated > now) {
             pair.rotated = now;
-            if let Some((_, until)) = &mut pair.former {
+            for (_, until) in &mut pair.former {
                 until.0 = until.0.saturating_sub(set_back_ms);
             }
             rows.put(row_key(&pair.id), pair.to_bytes());
@@ -317,69 +394,66 @@ impl KeyPairs {
         rows: &mut Rows,
     ) -> Result<(), KeyRefusal> {
         let pair = match command {
-            KeyCommand::Create { id, secret, grants, name, expires } => {
+            KeyCommand::Create { id, secret, grants, name, expires, by } => {
                 if !is_key_id(&id) || !is_key_name(&name) {
                     return Err(KeyRefusal::KeyInvalid);
                 }
-                KeyPair { name, expires, ..self.new_pair(now, id, secret, grants)? }
+                KeyPair { name, expires, creator: by, ..self.new_pair(now, id, secret, grants)? }
             }
-            KeyCommand::CreateRole { id, secret, grants, trust } => {
+            KeyCommand::CreateRole { id, secret, grants, trust, by } => {
                 if !is_role_id(&id) || !trust.is_valid() {
                     return Err(KeyRefusal::RoleInvalid);
                 }
-                KeyPair { trust: Some(trust), ..self.new_pair(now, id, secret, grants)? }
+                KeyPair {
+                    trust: Some(trust),
+                    creator: by,
+                    ..self.new_pair(now, id, secret, grants)?
+                }
             }
-            KeyCommand::Rotate { id, secret, overlap_ms } => {
+            KeyCommand::Rotate { id, secret, overlap_ms, by } => {
                 if !secret.is_valid() {
                     return Err(KeyRefusal::KeyInvalid);
                 }
                 let mut pair = self.0.get(&id).cloned().ok_or(KeyRefusal::KeyMissing)?;
-                let previous_secret = core::mem::replace(&mut pair.secret, secret);
-                pair.former = (overlap_ms > 0).then(|| (previous_secret, now.plus(overlap_ms)));
-                pair.rotated = now;
+                pair.rotate(now, secret, overlap_ms)?;
+                // Nobody gets the secret of a role.
+                if pair.trust.is_none() {
+                    pair.record_change(by);
+                }
                 pair
             }
-            KeyCommand::Grant { id, grants } => {
-                let is_valid = |grant: &Grant| grant.permissions == 0 || grant.is_valid();
-                if grants.len() > 2 * MAX_GRANTS || !grants.iter().all(is_valid) {
-                    return Err(KeyRefusal::KeyInvalid);
-                }
+            KeyCommand::Grant { id, grants, by } => {
                 let mut pair = self.0.get(&id).cloned().ok_or(KeyRefusal::KeyMissing)?;
-                for grant in grants {
-                    pair.grants.retain(|existing| existing.pattern != grant.pattern);
-                    pair.grants.extend((grant.permissions != 0).then_some(grant));
-                }
-                if pair.grants.len() > MAX_GRANTS {
-                    return Err(KeyRefusal::KeyInvalid);
-                }
+                pair.regrant(grants)?;
+                pair.record_change(by);
                 pair
             }
-            KeyCommand::Update { id, name, expires } => {
+            KeyCommand::Update { id, name, expires, by } => {
                 if !name.as_deref().is_none_or(is_key_name) {
                     return Err(KeyRefusal::KeyInvalid);
                 }
-                let pair = self.0.get(&id).cloned().ok_or(KeyRefusal::KeyMissing)?;
+                let mut pair = self.0.get(&id).cloned().ok_or(KeyRefusal::KeyMissing)?;
+                pair.record_change(by);
                 let expires = expires.or(pair.expires).filter(|expires| expires.0 > 0);
                 KeyPair { name: name.unwrap_or(pair.name), expires, ..pair }
             }
-            KeyCommand::HandOver { from, to } => {
-                if from == to || !(is_key_id(&from) || is_role_id(&from)) {
-                    return Err(KeyRefusal::KeyInvalid);
+            KeyCommand::SetTrust { id, trust, by } => {
+                if !is_role_id(&id) || !trust.is_valid() {
+                    return Err(KeyRefusal::RoleInvalid);
                 }
-                let mut pair = self.0.get(&to).cloned().ok_or(KeyRefusal::KeyMissing)?;
-                let earlier = self.0.get(&from).map(|it| it.predecessors.clone());
-                pair.predecessors.extend(earlier.into_iter().flatten().chain([from]));
-                pair.predecessors.sort_unstable();
-                pair.predecessors.dedup();
-                if pair.predecessors.len() > MAX_PREDECESSORS {
-                    return Err(KeyRefusal::TooManyPredecessors);
-                }
+
+                let mut pair = self.0.get(&id).cloned().ok_or(KeyRefusal::KeyMissing)?;
+                pair.trust = Some(trust);
+                pair.record_change(by);
                 pair
             }
-            KeyCommand::RecordUse { ids } => {
+            KeyCommand::RecordUse { ids, with_former } => {
                 for id in ids {
                     if let Some(pair) = self.0.get_mut(&id) {
                         pair.last_used = Some(now);
+                        if with_former.contains(&id) {
+                            pair.former_last_used = Some(now);
+                        }
                         rows.put(row_key(&id), pair.to_bytes());
                     }
                 }

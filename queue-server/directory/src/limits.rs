@@ -12,8 +12,10 @@ pub const MAX_TICK_NAME_CHECKS: usize = 256;
 pub const MAX_KEY_PAIRS: usize = 1_000;
 /// Grants of one key pair.
 pub const MAX_GRANTS: usize = 64;
-/// The key pairs and roles whose flows one has taken over.
-pub const MAX_PREDECESSORS: usize = 256;
+/// The credentials that a key pair remembers as having changed it.
+pub const MAX_EDITORS: usize = 16;
+/// Former secrets of a key pair that are still valid.
+pub const MAX_FORMER_SECRETS: usize = 4;
 /// Bytes of a key's id.
 pub const MAX_KEY_ID_BYTES: usize = 64;
 /// Bytes of a role's name. Source: IAM.

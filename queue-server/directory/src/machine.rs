@@ -27,7 +27,7 @@ use crate::command::{
     AssignLocation, Assignment, DirectoryCommand, DirectoryRefusal, DirectoryReply,
 };
 use crate::data_keys::WrappedKeys;
-use crate::key_pairs::{KeyPair, KeyPairs, Permission};
+use crate::key_pairs::{KeyPair, KeyPairs};
 use crate::limits::{MAX_NAMES, MAX_TICK_NAME_CHECKS, NAME_CHECK_DELAY_MS};
 use crate::quotas::{Quota, Quotas};
 use crate::teams::Teams;
@@ -208,11 +208,10 @@ impl DirectoryMachine {
         self.quotas.all()
     }
 
-    /// The teams: the widest patterns among those of all quotas and grants.
+    /// The teams: the widest patterns among those of all quotas.
     #[must_use]
     pub fn teams(&self) -> Teams {
-        let grants = self.key_pairs().flat_map(|pair| pair.patterns(Permission::Read));
-        grants.chain(self.quotas().map(|quota| quota.pattern.as_str())).collect()
+        self.quotas().map(|quota| quota.pattern.as_str()).collect()
     }
 
     /// The token of the latest assignment of a queue's name.

@@ -25,7 +25,7 @@ pub struct Quota {
     pub max_stored_bytes: Option<u64>,
     /// Messages that are sent or published in a second.
     pub max_sends_per_s: Option<u64>,
-    /// The hosts and networks to which its topics may push. The server interprets them.
+    /// The hosts and networks to which its subscriptions may push. The server interprets them.
     #[bilrost(encoding(packed))]
     pub push_to: Option<Vec<String>>,
 }

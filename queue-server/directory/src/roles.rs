@@ -22,13 +22,31 @@ pub struct Trust {
 }
 
 impl Trust {
-    pub(crate) fn is_valid(&self) -> bool {
+    /// Whether a role can have it.
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
         let is_text = |text: &&String| {
             (1..=MAX_TRUST_TEXT_BYTES).contains(&text.len()) && !text.contains(char::is_control)
         };
         [&self.issuer, &self.audience, &self.claim, &self.subject].iter().all(is_text)
             && self.subject.matches('*').count() <= 1
             && (MIN_SESSION_S..=MAX_SESSION_S).contains(&self.max_session_s)
+    }
+
+    /// Whether it trusts a token. `values_of` returns the values of one of its claims.
+    pub fn admits<'a, I: Iterator<Item = &'a str>>(&self, values_of: impl Fn(&str) -> I) -> bool {
+        values_of("iss").next() == Some(&self.issuer)
+            && values_of("aud").any(|audience| audience == self.audience)
+            && values_of(&self.claim).any(|value| self.matches_subject(value))
+    }
+
+    /// Whether it trusts everybody whom `other` does.
+    #[must_use]
+    pub fn includes(&self, other: &Self) -> bool {
+        self.issuer == other.issuer
+            && self.audience == other.audience
+            && self.claim == other.claim
+            && self.matches_subject(&other.subject)
     }
 
     /// Whether a value of the claim is trusted.

@@ -5,8 +5,14 @@ use std::fmt;
 use serde_json::{Map, Value};
 use tercet_queue_directory::Trust;
 
+use crate::service::Claims;
+
 /// Longer names are cut in sessions and in the audit log.
 const MAX_NAME_CHARS: usize = 255;
+/// A session has the claims by which its role trusts it, and as many others as fit into this size.
+const MAX_SESSION_CLAIM_BYTES: usize = 1_024;
+/// These say that the issuer has verified `email`. The second is that of Microsoft's Entra ID.
+const EMAIL_PROOFS: [&str; 2] = ["email_verified", "xms_edov"];
 
 /// Who has shown a token, according to its issuer.
 #[derive(Clone, Debug)]
@@ -15,9 +21,11 @@ pub(crate) struct Identity(pub(super) Map<String, Value>);
 impl Identity {
     /// The values of a claim that is a text, or a list of texts. An email address counts only if the issuer
     /// has verified it.
-    pub(crate) fn values(&self, claim: &str) -> impl Iterator<Item = &str> {
-        let is_verified =
-            self.0.get("email_verified").is_some_and(|it| *it == true || it == "true");
+    pub(crate) fn values(&self, claim: &str) -> impl Iterator<Item = &str> + use<'_> {
+        let is_verified = EMAIL_PROOFS
+            .iter()
+            .filter_map(|proof| self.0.get(*proof))
+            .any(|it| *it == true || it == "true");
         let value = self.0.get(claim).filter(|_| claim != "email" || is_verified);
         let values = value.map(|it| it.as_array().map_or(std::slice::from_ref(it), Vec::as_slice));
         values.into_iter().flatten().filter_map(Value::as_str)
@@ -28,16 +36,52 @@ impl Identity {
         self.values(claim).next().unwrap_or_default()
     }
 
-    /// The email address of a person, or else the subject.
+    /// The verified email address of a person. Otherwise the subject, which may be only a number, with the name
+    /// that the issuer gives.
     pub(super) fn name(&self) -> String {
-        let name = self.values("email").next().unwrap_or_else(|| self.value("sub"));
-        name.chars().filter(|it| !it.is_control()).take(MAX_NAME_CHARS).collect()
+        let given =
+            ["preferred_username", "email", "name"].iter().find_map(|it| self.0.get(*it)?.as_str());
+        let name = match (self.values("email").next(), given) {
+            (Some(email), _) => email.to_owned(),
+            (None, Some(given)) => format!("{} ({given})", self.value("sub")),
+            (None, None) => self.value("sub").to_owned(),
+        };
+
+        let mut characters = name.chars().filter(|it| !it.is_control());
+        let mut shown: String = characters.by_ref().take(MAX_NAME_CHARS).collect();
+        if characters.next().is_some() {
+            shown.push('…');
+        }
+        shown
     }
 
     pub(super) fn is_trusted_by(&self, trust: &Trust) -> bool {
-        self.value("iss") == trust.issuer
-            && self.values("aud").any(|audience| audience == trust.audience)
-            && self.values(&trust.claim).any(|value| trust.matches_subject(value))
+        trust.admits(|claim| self.values(claim))
+    }
+
+    /// The claims for a session: the values that `trust` admits, and others that a changed role may ask for.
+    pub(super) fn claims_for(&self, trust: &Trust) -> Claims {
+        let subject = self.values(&trust.claim).find(|value| trust.matches_subject(value));
+        let needed = [
+            ("iss", &*trust.issuer),
+            ("aud", &trust.audience),
+            (&trust.claim, subject.unwrap_or_default()),
+        ];
+        let usual = ["aud", "sub", "email", &trust.claim, "groups"];
+        let names = usual.into_iter().chain(self.0.keys().map(String::as_str));
+        let others = names.flat_map(|name| self.values(name).map(move |value| (name, value)));
+
+        let mut claims = Claims::new();
+        let mut bytes = 0;
+        for (position, (name, value)) in needed.into_iter().chain(others).enumerate() {
+            let size = serde_json::json!([name, value]).to_string().len();
+            let fits = position < needed.len() || bytes + size <= MAX_SESSION_CLAIM_BYTES;
+            if fits && !claims.get(name).is_some_and(|known| known.iter().any(|it| it == value)) {
+                claims.entry(name.to_owned()).or_default().push(value.to_owned());
+                bytes += size;
+            }
+        }
+        claims
     }
 }
 
@@ -76,5 +120,6 @@ mod tests {
             let trust = Trust { issuer, audience, claim, subject, max_session_s: 60 };
             assert_eq!(identity.is_trusted_by(&trust), is_trusted, "{trust:?}");
         }
+        assert_eq!(identity.name(), "7 (ann@example.com)");
     }
 }

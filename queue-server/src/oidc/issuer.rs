@@ -2,16 +2,12 @@
 //!
 //! Source: OpenID Connect Core 1.0 and Discovery 1.0; PKCE: RFC 7636.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
-use http::{Request, request};
-use http_body_util::Full;
+use http::header::{ACCEPT, CONTENT_TYPE};
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{DecodingKey, Validation};
@@ -19,13 +15,13 @@ use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout};
+use tercet_http_client::{Client, RequestBuilder};
+use tercet_net::SharedBudget;
+use tokio::time::Instant;
 
 use super::config::{IssuerConfig, check_url};
 use super::identity::Identity;
 use super::{OidcError, invalid, signatures};
-use crate::push::{PushClient, TlsClient};
 
 /// Keys are read again at this age, so that one that the issuer has withdrawn stops working.
 pub(super) const REFRESH_AFTER: Duration = Duration::from_secs(300);
@@ -36,8 +32,10 @@ const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(5);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
 /// By how much the clocks of the issuer and of this node may differ. Units: seconds.
 const LEEWAY_S: u64 = 30;
-/// The codes that a node exchanges at one time.
-const MAX_EXCHANGES: usize = 16;
+/// The codes that a node exchanges at one time, and those of one address.
+const MAX_EXCHANGES: usize = 256;
+const MAX_EXCHANGES_PER_ADDRESS: usize = 4;
+const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
 
 /// The discovery document.
 #[derive(Default, Deserialize)]
@@ -79,27 +77,29 @@ pub(crate) struct SignInCode {
 /// An issuer that the operator has named.
 pub(crate) struct Issuer {
     config: IssuerConfig,
-    client: PushClient,
+    client: Client,
     published: Mutex<Option<Arc<Published>>>,
     /// When the keys were last asked for. It is locked while that lasts.
     asked: tokio::sync::Mutex<Option<Instant>>,
-    exchanges: Semaphore,
+    exchanges: SharedBudget,
 }
 
 impl Issuer {
     pub(super) fn new(config: IssuerConfig) -> Result<Self, String> {
         signatures::install();
         let with_flag = |reason| format!("--oidc-issuer {}: {reason}", config.url);
-        let tls = TlsClient::new(config.ca.as_slice()).map_err(with_flag)?;
+        let client = tercet_http_client::builder(config.ca.as_slice()).map_err(with_flag)?;
+        let client =
+            client.timeout(FETCH_TIMEOUT).build().map_err(|it| with_flag(it.to_string()))?;
         for file in config.token.iter().chain(&config.secret) {
             read_line(file).map_err(with_flag)?;
         }
         Ok(Self {
             config,
-            client: PushClient::unfiltered(tls),
+            client,
             published: Mutex::default(),
             asked: tokio::sync::Mutex::default(),
-            exchanges: Semaphore::new(MAX_EXCHANGES),
+            exchanges: SharedBudget::new(MAX_EXCHANGES, MAX_EXCHANGES_PER_ADDRESS),
         })
     }
 
@@ -154,8 +154,13 @@ impl Issuer {
     }
 
     /// Exchanges the code of a sign-in for a token. Only the browser that began it knows the verifier.
-    pub(crate) async fn redeem(&self, code: &SignInCode) -> Result<String, OidcError> {
-        let _permit = self.exchanges.try_acquire().map_err(|_| OidcError::Throttled)?;
+    pub(crate) async fn redeem(
+        &self,
+        code: &SignInCode,
+        from: Option<IpAddr>,
+    ) -> Result<String, OidcError> {
+        let _permit =
+            self.exchanges.of(&format!("{from:?}")).hold(1).ok_or(OidcError::Throttled)?;
         let url = self.published(|_| true).await?.discovery.token_endpoint.clone();
         let client = self.config.console.as_deref().unwrap_or_default();
         let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
@@ -166,15 +171,16 @@ impl Issuer {
             encode(&code.verifier),
             encode(&code.redirect_uri),
         );
-        let mut request =
-            Request::post(&url).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+        let mut request = self
+            .client
+            .post(&url)
+            .body(form)
+            .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         if let Some(file) = &self.config.secret {
             let secret = read_line(file).map_err(|reason| self.unreachable(&reason))?;
-            let credentials = STANDARD.encode(format!("{}:{}", encode(client), encode(&secret)));
-            request = request.header(AUTHORIZATION, format!("Basic {credentials}"));
+            request = request.basic_auth(encode(client), Some(encode(&secret)));
         }
-        let (_, reply) =
-            self.send(&url, request, form.into()).await.map_err(|it| self.unreachable(&it))?;
+        let (_, reply) = send(&url, request).await.map_err(|it| self.unreachable(&it))?;
         let refusal = || {
             OidcError::Denied(format!(
                 "the issuer has refused the sign-in: {:.100}",
@@ -237,35 +243,26 @@ impl Issuer {
     }
 
     async fn get(&self, url: &str) -> Result<Value, String> {
-        let mut request = Request::get(url);
+        let mut request = self.client.get(url);
         if let Some(file) = &self.config.token {
-            request = request.header(AUTHORIZATION, format!("Bearer {}", read_line(file)?));
+            request = request.bearer_auth(read_line(file)?);
         }
-        let (status, body) = self.send(url, request, Bytes::new()).await?;
+        let (status, body) = send(url, request).await?;
         if status.is_success() { Ok(body) } else { Err(format!("{url} answers {status}")) }
-    }
-
-    async fn send(
-        &self,
-        url: &str,
-        request: request::Builder,
-        body: Bytes,
-    ) -> Result<(http::StatusCode, Value), String> {
-        check_url(url)?;
-        let request = request
-            .header(ACCEPT, "application/json, application/jwk-set+json")
-            .body(Full::new(body));
-        let request = request.map_err(|error| format!("{url}: {error}"))?;
-        let fetched = timeout(FETCH_TIMEOUT, self.client.fetch(request)).await;
-        let fetched = fetched.unwrap_or_else(|_| Err("no answer in time".to_owned()));
-        let (status, body) = fetched.map_err(|reason| format!("{url}: {reason}"))?;
-        Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
     }
 
     fn unreachable(&self, reason: &str) -> OidcError {
         tracing::warn!(issuer = self.config.url, reason, "cannot use an issuer of OpenID Connect");
         OidcError::Unreachable
     }
+}
+
+async fn send(url: &str, request: RequestBuilder) -> Result<(http::StatusCode, Value), String> {
+    check_url(url)?;
+    let request = request.header(ACCEPT, "application/json, application/jwk-set+json");
+    let response = tercet_http_client::fetch(request, MAX_RESPONSE_BYTES).await;
+    let response = response.map_err(|reason| format!("{url}: {reason}"))?;
+    Ok((response.status(), serde_json::from_slice(response.body()).unwrap_or_default()))
 }
 
 fn read_line(file: &Path) -> Result<String, String> {

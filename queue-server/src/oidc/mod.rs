@@ -128,7 +128,8 @@ impl Federation {
             caller: identity.name(),
             address: origin.address,
             operation: "AssumeRole".to_owned(),
-            subject: format!("{id:.100}"),
+            subject: id.to_owned(),
+            details: String::new(),
             outcome: if result.is_ok() { "done" } else { "refused" },
             error: result.as_ref().err().map(ToString::to_string),
         };
@@ -157,7 +158,9 @@ impl Federation {
         if duration_s > max_s {
             return Err(OidcError::TooLong { max_s });
         }
-        self.keys.begin_session(id, &identity.name(), duration_s).map_err(refusal)
+        self.keys
+            .begin_session(id, &identity.name(), identity.claims_for(&trust), duration_s)
+            .map_err(refusal)
     }
 
     /// The roles that trust an identity.

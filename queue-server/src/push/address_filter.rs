@@ -27,8 +27,6 @@ pub(crate) struct AddressFilter {
     nodes: Arc<RwLock<BTreeSet<SocketAddr>>>,
     /// What the quotas of a topic list. That may be private, and nothing else is allowed.
     destinations: Destinations,
-    /// For the URLs that the operator has configured, any address is allowed.
-    is_open: bool,
 }
 
 /// The class of an address.
@@ -49,19 +47,14 @@ impl AddressFilter {
         Self { loopback, private, ..Self::default() }
     }
 
-    /// Allows every address.
-    pub(super) fn open() -> Self {
-        Self { is_open: true, ..Self::default() }
-    }
-
     /// The filter for a topic with these destinations.
     pub(super) fn restricted_to(&self, destinations: Destinations) -> Self {
-        Self { private: self.private || destinations.are_listed(), destinations, ..self.clone() }
+        Self { private: self.private || destinations.may_be_private, destinations, ..self.clone() }
     }
 
     /// Whether a connection to `host` at `address` is allowed.
     pub(super) fn allows_host(&self, host: &str, address: SocketAddr) -> bool {
-        self.is_open || (self.allows(address) && self.destinations.allow(host, Some(address.ip())))
+        self.allows(address) && self.destinations.allow(host, Some(address.ip()))
     }
 
     /// Rejects these addresses and, unless they are loopback addresses, all other ports of their

@@ -1,4 +1,4 @@
-//! The hosts and networks to which the topics of a team may push, as its quotas list them.
+//! The hosts and networks to which the subscriptions of a team may push, as its quotas list them.
 
 use std::net::IpAddr;
 
@@ -55,27 +55,36 @@ pub(crate) fn check_destinations(entries: &[String]) -> Result<(), String> {
     }
 }
 
-/// The lists of all quotas of a topic. Each must allow a push.
+/// The lists of all quotas of a subscriber. Each must allow a push.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Destinations(Vec<Vec<Destination>>);
+pub(crate) struct Destinations {
+    lists: Vec<Vec<Destination>>,
+    /// Whether what they list may be a private address.
+    pub(super) may_be_private: bool,
+}
 
 impl Destinations {
     pub(crate) fn new<'a>(lists: impl Iterator<Item = &'a [String]>) -> Self {
-        Self(
-            lists
-                .map(|list| list.iter().filter_map(|it| Destination::parse(it)).collect())
-                .collect(),
-        )
+        let lists: Vec<_> = lists
+            .map(|list| list.iter().filter_map(|it| Destination::parse(it)).collect())
+            .collect();
+        Self { may_be_private: !lists.is_empty(), lists }
+    }
+
+    /// Those of these destinations that `other` allows too.
+    pub(crate) fn limited_by(mut self, other: Self) -> Self {
+        self.lists.extend(other.lists);
+        self
     }
 
     /// Whether an operator has listed anything, even nothing.
     pub(super) const fn are_listed(&self) -> bool {
-        !self.0.is_empty()
+        !self.lists.is_empty()
     }
 
     /// Whether `host` may be reached at `address`. Without one, whether that is possible.
     pub(super) fn allow(&self, host: &str, address: Option<IpAddr>) -> bool {
-        self.0.iter().all(|list| list.iter().any(|entry| entry.allows(host, address)))
+        self.lists.iter().all(|list| list.iter().any(|entry| entry.allows(host, address)))
     }
 
     /// Whether pushes to a URL may be allowed, as far as one can tell without a name server.

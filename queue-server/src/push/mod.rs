@@ -32,7 +32,6 @@ mod worker;
 
 pub(crate) use address_filter::AddressFilter;
 pub(crate) use destinations::{Destinations, check_destinations};
-pub(crate) use post::PushClient;
 pub(crate) use signature::{
     bind_secret, generate_secret, is_valid_publisher_key, is_valid_secret, split_secret,
 };

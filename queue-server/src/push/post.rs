@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONNECTION, HOST};
-use http::{HeaderValue, Request, Response, StatusCode, Uri};
+use http::{HeaderValue, Request, Response, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::legacy::{self, Client};
@@ -41,8 +41,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const MAX_KEPT_CONNECTIONS: usize = 512;
 /// The lists of destinations for which a client is kept.
 const MAX_RESTRICTED_CLIENTS: usize = 32;
-/// The limit for a body that is fetched.
-const MAX_FETCHED_BYTES: usize = 1024 * 1024;
 
 /// The HTTP client of a node. Clones share its connections.
 #[derive(Clone)]
@@ -70,11 +68,6 @@ impl PushClient {
         Self::over(Connector::new(filter, tls, resolver))
     }
 
-    /// A client for the URLs of the node's configuration, which may have any address.
-    pub(crate) fn unfiltered(tls: TlsClient) -> Self {
-        Self::new(AddressFilter::open(), tls, Resolver::default())
-    }
-
     /// The client for a topic with these destinations.
     pub(super) fn restricted_to(&self, destinations: Destinations) -> Self {
         if !destinations.are_listed() {
@@ -88,18 +81,6 @@ impl PushClient {
             Self::over(self.connector.restricted_to(destinations.clone()))
         };
         clients.entry(destinations).or_insert_with_key(new).clone()
-    }
-
-    /// Returns the status and the body of the response. The error is a text for the operator.
-    pub(crate) async fn fetch(
-        &self,
-        request: Request<Full<Bytes>>,
-    ) -> Result<(StatusCode, Bytes), String> {
-        let response =
-            self.unpooled.request(request).await.map_err(|it| post_error(&it).to_string())?;
-        let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_FETCHED_BYTES).collect().await;
-        Ok((status, body.map_err(|error| error.to_string())?.to_bytes()))
     }
 
     fn over(connector: Connector) -> Self {

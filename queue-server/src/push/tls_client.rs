@@ -3,6 +3,7 @@
 //! Only the operator chooses the trusted authorities. A subscriber cannot disable verification.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use tercet_runtime::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -19,7 +20,7 @@ impl TlsClient {
     /// Trusts the system's authorities and those in `files` (PEM). Fails if a file is unreadable or
     /// has no certificate.
     pub(crate) fn new(files: &[PathBuf]) -> Result<Self, String> {
-        tercet_tls::web_connector(files).map(Self)
+        Ok(Self(Arc::new(tercet_tls::web_client_config(files)?).into()))
     }
 
     /// Performs the handshake with `host`. Fails with `Untrusted` if TLS rejects the peer, and with

@@ -26,8 +26,8 @@ use tercet_machine::RequestId;
 use tercet_net::{Budget, BudgetPermit, SharedBudget};
 use tercet_queue_core::limits::MAX_BATCH;
 use tercet_queue_core::{
-    Command, DueWork, LeasedMessage, MessageRow, NotifyFormat, QueueId, QueueMachine, Reply,
-    RetryStrategy, SettleAction, Settlement, SubscriptionAttributes, SubscriptionEndpoint, TopicId,
+    Command, LeasedMessage, MessageRow, NotifyFormat, QueueId, QueueMachine, Reply, RetryStrategy,
+    SettleAction, Settlement, SubscriptionAttributes, SubscriptionEndpoint, TopicId,
 };
 use tercet_replica::{RaftGroup, View};
 use tokio::net::lookup_host;
@@ -43,7 +43,6 @@ use super::resolver::Resolver;
 use super::tls_client::TlsClient;
 use super::window::{USUAL_CONCURRENCY, Window};
 use crate::node::Node;
-use crate::service::Rights;
 use crate::service::metrics::request_counters::CountedRequest;
 use crate::sns::delivery_policy::DeliveryPolicy;
 use crate::sns::{self, SUBJECT, SnsNotification, links};
@@ -254,7 +253,7 @@ struct Subscriber {
 }
 
 impl Subscriber {
-    /// Also returns `None` if the secret cannot be decrypted, or if the creator has lost its permission. The
+    /// Also returns `None` if the secret cannot be decrypted, or if the subscription is paused. The
     /// messages then wait.
     fn find(
         view: &View<'_, QueueMachine>,
@@ -262,8 +261,7 @@ impl Subscriber {
         node: &Node,
         cluster_id: u64,
     ) -> Option<Self> {
-        view.machine.flow_of(queue).filter(|flow| Rights::of(node).allow_flow(flow))?;
-        let status = view.machine.subscription_status(queue)?;
+        let status = view.machine.subscription_status(queue).filter(|it| !it.is_paused)?;
         let bytes_per_push = status.max_message_bytes.max(MIN_BYTES_PER_PUSH);
         let (topic_id, topic, name) = (status.topic, status.topic_name, status.name);
         let (now, mut attributes, keys) = (view.now, status.attributes, &node.data_keys);
@@ -405,7 +403,6 @@ impl Pusher {
 
         // Visible messages could not be received. The pause prevents a busy loop.
         if self.has_ready(queue) {
-            self.record_suspension(queue).await;
             sleep(RETRY_PAUSE).await;
         }
     }
@@ -427,25 +424,11 @@ impl Pusher {
 
         let rate = subscriber.policy.max_rate().map_or(u32::MAX, NonZeroU32::get);
         let count = count.min(MAX_BATCH).min(rate.div_ceil(BURSTS_PER_SECOND) as usize);
-        let share = self.budget.of(&self.node.quotas.party_of(&subscriber.topic));
+        let share = self
+            .budget
+            .of(&self.node.quotas.party_of(subscriber.attributes.subscriber(&subscriber.topic)));
         let permits = reserve(&share, subscriber.bytes_per_push as usize, count, running);
         self.receive(&Arc::new(subscriber), permits).await
-    }
-
-    /// Tells the state machine now and then that a subscription is suspended, so that its messages do not age.
-    /// For a subscription of a queue, the attempts to forward do that.
-    async fn record_suspension(&self, queue: QueueId) {
-        let is_due = self.shard.read_stale(|view| {
-            let flow = view.machine.flow_of(queue);
-            let failure = view.machine.subscription_status(queue).and_then(|it| it.failing);
-            flow.is_some_and(|flow| !Rights::of(&self.node).allow_flow(&flow))
-                && failure.is_none_or(|failure| failure.retry <= view.now)
-        });
-        if is_due == Ok(true) {
-            let command = Command::Tick { items: vec![DueWork::suspension(queue)] };
-            // The next worker tries again.
-            let _ = self.shard.propose(RequestId::NONE, &command).await;
-        }
     }
 
     fn has_ready(&self, queue: QueueId) -> bool {
@@ -559,7 +542,7 @@ impl Pusher {
         } else {
             self.node
                 .notifier
-                .write(&self.node.quotas.party_of(topic), &notification)
+                .write(&self.node.quotas.party_of(settings.subscriber(topic)), &notification)
                 .await
                 .ok_or(Unsigned::Failed)?
                 .into()
@@ -592,7 +575,8 @@ impl Pusher {
             }
         };
 
-        let client = self.client.restricted_to(self.node.quotas.push_destinations(topic));
+        let destinations = self.node.quotas.push_destinations(topic, attributes.subscriber(topic));
+        let client = self.client.restricted_to(destinations);
         if let Err(error) = client.post(url, content).await {
             return push.finish(push.after_failure(&error), None);
         }

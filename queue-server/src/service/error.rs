@@ -9,8 +9,8 @@ use std::time::Duration;
 use tercet_machine::{SessionRefusal, StoreFailure};
 use tercet_proto::outcome::{
     self, API_REFUSALS, DEAD_LETTER_QUEUE_MISSING, Hint, MESSAGE_MISSING, NAME_UNKNOWN, Outcome,
-    PERMISSION_DENIED, QUEUE_MIGRATED, QUEUE_MISSING, REQUEST_ID_REUSED, REQUEST_TOO_OLD,
-    TOO_MANY_LEASED, TOO_MANY_SESSIONS,
+    PERMISSION_DENIED, QUEUE_FULL, QUEUE_MIGRATED, QUEUE_MISSING, REQUEST_ID_REUSED,
+    REQUEST_TOO_OLD, STORAGE_QUOTA_EXCEEDED, TOO_MANY_LEASED, TOO_MANY_SESSIONS,
 };
 use tercet_queue_core::{Refusal, Reply};
 use tercet_queue_directory::limits::MAX_QUOTAS;
@@ -121,13 +121,23 @@ pub(crate) enum ServiceRefusal {
     RoleInvalid = 50,
     #[error("no such subscription, dead-letter policy or redrive leads into this queue")]
     InflowMissing = 51,
-    #[error("{}", KeyRefusal::TooManyPredecessors)]
-    TooManyPredecessors = 52,
+    #[error("{}", KeyRefusal::TooManySecrets)]
+    TooManySecrets = 52,
     #[error("the receipt is invalid, or belongs to another queue")]
     ReceiptInvalid = 53,
+    #[error(
+        "the key pair or role has made flows to a URL or to another team; choose to keep or to pause them"
+    )]
+    FlowsUndecided = 54,
+    #[error(
+        "no subscription, dead-letter policy or running redrive has this name; see: tercet flow list"
+    )]
+    FlowMissing = 55,
 }
 
 // Clients take these numbers from the `proto` crate, so both definitions must agree.
+const _: () = assert!(Refusal::QueueFull.number() == QUEUE_FULL);
+const _: () = assert!(ServiceRefusal::StorageQuotaExceeded.number() == STORAGE_QUOTA_EXCEEDED);
 const _: () = assert!(Refusal::QueueMigrated.number() == QUEUE_MIGRATED);
 const _: () = assert!(Refusal::TooManyLeased.number() == TOO_MANY_LEASED);
 const _: () = assert!(Refusal::MessageMissing.number() == MESSAGE_MISSING);
@@ -281,7 +291,7 @@ impl From<KeyRefusal> for ServiceError {
             KeyRefusal::KeyMissing => ServiceRefusal::KeyMissing,
             KeyRefusal::TooManyKeys => ServiceRefusal::TooManyKeys,
             KeyRefusal::RoleInvalid => ServiceRefusal::RoleInvalid,
-            KeyRefusal::TooManyPredecessors => ServiceRefusal::TooManyPredecessors,
+            KeyRefusal::TooManySecrets => ServiceRefusal::TooManySecrets,
         }
         .into()
     }

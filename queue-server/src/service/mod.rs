@@ -21,7 +21,9 @@
 //! |---|---|
 //! | `test_server` | what only `tercet dev` does: moving its clock, and emptying it |
 //! | `calls` | the entry points, and the table of all calls |
-//! | `messages`, `topics`, `cluster` | the operations on these subjects |
+//! | `cluster` | the operations on nodes, keys and quotas, and the list of problems |
+//! | `flows` | listing, pausing and cutting whatever moves messages by itself |
+//! | `messages`, `topics` | the operations on these subjects |
 //! | `queues` | the operations on queues, which the others use to look up a target |
 //! | `leader` | the way of a call to the leader of its shard, and proposals there |
 //! | `state` | [`QueueService`], which holds the parts |
@@ -44,6 +46,7 @@ mod calls;
 pub(crate) mod cluster;
 pub(crate) mod convert;
 mod error;
+mod flows;
 mod leader;
 mod messages;
 pub(crate) mod metrics;
@@ -63,7 +66,6 @@ pub(crate) use self::access::cluster_key::ClusterKeys;
 #[cfg(test)]
 pub(crate) use self::access::cluster_key::LOCAL_CLUSTER_KEY;
 pub(crate) use self::access::data_keys::{DataKeys, NO_DATA_KEY};
-pub(crate) use self::access::flows::Rights;
 pub(crate) use self::access::key_file::{KeyFileError, read_operator_key};
 #[cfg(test)]
 pub(crate) use self::access::key_ring::pair;
@@ -71,7 +73,7 @@ pub(crate) use self::access::key_ring::{KeyError, KeyRing, LOCAL_KEY};
 pub(crate) use self::access::permissions::RequiredPermission;
 pub(crate) use self::access::rate_limits::RateLimits;
 pub(crate) use self::access::resource_policy::Denials;
-pub(crate) use self::access::session::{Session, SessionCredentials};
+pub(crate) use self::access::session::{Claims, Session, SessionCredentials};
 pub(crate) use self::calls::forwarded_calls::ForwardedCalls;
 pub(crate) use self::calls::operations::ServiceOperation;
 pub(crate) use self::cluster::data_keys::{DataKeyKeeper, WrongClusterKey};
@@ -97,7 +99,7 @@ pub(crate) use self::queues::admin::{
 pub(crate) use self::queues::lists::dead_letter_sources;
 pub(crate) use self::queues::name_matching::{check_topic_exists, choose_spelling, match_name};
 pub(crate) use self::state::QueueService;
-pub(crate) use self::test_server::{advance_clock, reset, restore_after_reset};
+pub(crate) use self::test_server::{advance_clock, reset};
 pub(crate) use self::topics::admin::topic_size_limit;
 pub(crate) use self::topics::subscriptions::SubscriberRequest;
 pub(crate) use self::topics::subscriptions::answer_subscriber;

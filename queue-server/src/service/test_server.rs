@@ -8,7 +8,7 @@ use std::time::Duration;
 use tercet_machine::{RequestId, TimestampMs};
 use tercet_proto::admin::v1::{DeleteQuotaRequest, ListQuotasRequest, RevokeKeyRequest};
 use tercet_proto::queue::v1::{
-    CreateQueueRequest, DeleteQueueRequest, DeleteTopicRequest, QueueAttributes, UnsubscribeRequest,
+    DeleteQueueRequest, DeleteTopicRequest, QueueAttributes, UnsubscribeRequest,
 };
 use tercet_queue_core::{Command, QueueMachine};
 use tercet_replica::RaftGroup;
@@ -88,23 +88,6 @@ async fn finish_due_work(service: &QueueService) {
     }
 }
 
-/// Creates a queue again that had consumers before a reset, because a program still has its URL. A worker
-/// that has made its own queue, as Celery does, would not survive its absence.
-pub(crate) async fn restore_after_reset(service: &QueueService, queue: &str) -> ServiceResult<()> {
-    // Other calls wait until the queue exists.
-    let mut consumed = service.resets().consumed_queues.lock().await;
-    let attributes = consumed.on_use(queue);
-    let has_queue = |shard: &RaftGroup<QueueMachine>| {
-        shard.with_machine(|machine| machine.queue_id(queue).is_some()) == Ok(true)
-    };
-
-    if attributes.is_some() && !service.node().shards().iter().any(has_queue) {
-        let request = CreateQueueRequest { request: None, queue: queue.to_owned(), attributes };
-        service.call(&Caller::keyless(DEV_CALLER, Origin::LOCAL), request).await?;
-    }
-    Ok(())
-}
-
 /// The queues that have or had a consumer, and their attributes without the dead-letter queue.
 fn consumed_queues(service: &QueueService) -> Vec<(String, QueueAttributes)> {
     let mut queues = Vec::new();
@@ -144,7 +127,12 @@ pub(crate) async fn reset(service: &QueueService) -> ServiceResult<()> {
     let ids: Vec<String> =
         directory.with_machine(|it| it.key_pairs().map(|it| it.id.clone()).collect())?;
     for id in ids {
-        service.call(caller, RevokeKeyRequest { id }).await?;
+        service
+            .call(
+                caller,
+                RevokeKeyRequest { id, flows: tercet_proto::admin::v1::FlowChoice::Keep.into() },
+            )
+            .await?;
     }
 
     service.resets().consumed_queues.lock().await.on_reset(consumed);

@@ -7,11 +7,13 @@ pub(crate) mod links;
 mod notification;
 mod signature_cache;
 mod signer;
+mod signing_keys;
 mod unsigned_queues;
 
 pub(crate) use ids::{is_random_uuid, random_uuid, topic_arn, uuid_of};
 pub(crate) use notification::{Notifier, SUBJECT, SnsNotification};
 pub(crate) use signature_cache::SignatureInput;
+pub(crate) use signer::Signer;
 pub(crate) use tercet_proto::ids::message_uuid;
 pub(crate) use tercet_proto::sqs::{ACCOUNT, DEFAULT_REGION, arn, is_binary};
 

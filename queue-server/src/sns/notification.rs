@@ -6,7 +6,7 @@
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine as _;
@@ -22,7 +22,7 @@ use tercet_queue_core::{MessageAttribute, SignatureVersion, SubscriptionState};
 use tercet_runtime::FairPool;
 
 use super::signature_cache::{SignatureCache, SignatureInput};
-use super::signer::Signer;
+use super::signing_keys::SigningKeys;
 use super::unsigned_queues::UnsignedQueues;
 use crate::config::Config;
 
@@ -126,10 +126,7 @@ pub(crate) struct Notifier {
     public_url: Option<String>,
     own_url: String,
     certificate_url: Option<String>,
-    /// One for each cluster key.
-    signers: Vec<Signer>,
-    /// The position of the one that signs.
-    signing: AtomicUsize,
+    pub(crate) keys: SigningKeys,
     pool: Arc<FairPool>,
     own_signatures: SignatureCache,
     /// The signatures that other nodes have made.
@@ -139,11 +136,7 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
-    pub(crate) fn new(
-        config: &Config,
-        seeds: impl Iterator<Item = [u8; 32]>,
-        pool: Arc<FairPool>,
-    ) -> Self {
+    pub(crate) fn new(config: &Config, pool: Arc<FairPool>) -> Self {
         let scheme = if config.tls.is_some() && !config.plain { "https" } else { "http" };
         let member = config.members().remove(&config.node).unwrap_or_default();
         let own_url = match member.rsplit_once(':').filter(|_| config.http.ip().is_unspecified()) {
@@ -158,8 +151,7 @@ impl Notifier {
                 .or_else(|| (!config.is_dev).then(|| own_url.clone())),
             own_url,
             certificate_url: config.certificate_url.clone(),
-            signers: seeds.map(Signer::new).collect(),
-            signing: AtomicUsize::new(0),
+            keys: SigningKeys::default(),
             pool,
             own_signatures: SignatureCache::new(OWN_SIGNATURES),
             fetched_signatures: SignatureCache::new(FETCHED_SIGNATURES),
@@ -168,17 +160,16 @@ impl Notifier {
         }
     }
 
-    /// Signs with the key of the seed at this position from now on.
-    pub(crate) fn sign_with(&self, position: usize) {
-        self.signing.store(position, Ordering::Relaxed);
+    /// The certificate with this file name, in PEM.
+    pub(crate) fn certificate(&self, file: &str) -> Option<String> {
+        Some(self.keys.find(file)?.certificate.clone())
     }
 
-    /// The certificate with this file name, in PEM.
-    pub(crate) async fn certificate(self: &Arc<Self>, file: &str) -> Option<String> {
-        let (notifier, index) =
-            (Arc::clone(self), self.signers.iter().position(|signer| signer.file == file)?);
-        // Anybody may ask for it, so no team pays.
-        self.pool.run("", move || notifier.signers[index].certificate().to_owned()).await
+    /// Whether this node has the key that a notification needs, if any. It waits for a new key.
+    pub(crate) async fn can_sign(&self, notification: &SnsNotification) -> bool {
+        notification.sequence.is_some()
+            || notification.signature == SignatureVersion::Unsigned
+            || self.keys.wait().await
     }
 
     /// How many signatures this node has made.
@@ -186,10 +177,10 @@ impl Notifier {
         self.signature_count.load(Ordering::Relaxed)
     }
 
-    /// What has to be signed for a notification. Returns `None` if it has no signature.
+    /// What has to be signed for a notification. Returns `None` if it has no signature, or before [`Self::can_sign`].
     pub(crate) fn signature_input(&self, notification: &SnsNotification) -> Option<SignatureInput> {
-        let signer = self.signing.load(Ordering::Relaxed);
-        if notification.sequence.is_some() || signer >= self.signers.len() {
+        let certificate = self.keys.current()?.file.clone();
+        if notification.sequence.is_some() {
             return None;
         }
         let server_url = self.server_url(notification);
@@ -198,18 +189,7 @@ impl Notifier {
             SignatureVersion::Sha1 => notification.hash::<Sha1>(server_url),
             SignatureVersion::Sha256 => notification.hash::<Sha256>(server_url),
         };
-        Some(SignatureInput { signer, hash })
-    }
-
-    /// The file name of the certificate for `input`. It identifies the key at all nodes.
-    pub(crate) fn certificate_file(&self, input: &SignatureInput) -> &str {
-        &self.signers[input.signer].file
-    }
-
-    /// The input that another node has asked to sign. Returns `None` if this node lacks the key.
-    pub(crate) fn requested_input(&self, file: &str, hash: &[u8]) -> Option<SignatureInput> {
-        let signer = self.signers.iter().position(|signer| signer.file == file)?;
-        Some(SignatureInput { signer, hash: Bytes::copy_from_slice(hash) })
+        Some(SignatureInput { certificate, hash })
     }
 
     /// Signs at this node, unless it has done so recently. `party` pays for the time. Returns `None` if
@@ -239,10 +219,11 @@ impl Notifier {
 
     async fn sign_on_pool(self: &Arc<Self>, party: &str, input: &SignatureInput) -> Option<Bytes> {
         let notifier = Arc::clone(self);
-        let SignatureInput { signer, hash } = input.clone();
+        let signer = self.keys.find(&input.certificate)?;
+        let hash = input.hash.clone();
         let work = move || {
             notifier.signature_count.fetch_add(1, Ordering::Relaxed);
-            notifier.signers[signer].sign(&hash)
+            signer.sign(&hash)
         };
         self.pool.run(party, work).await?
     }
@@ -269,6 +250,10 @@ impl Notifier {
         party: &str,
         notification: &SnsNotification,
     ) -> Option<String> {
+        if !self.can_sign(notification).await {
+            return None;
+        }
+
         let signature = match self.signature_input(notification) {
             Some(input) => Some((self.sign(party, &input).await?, input)),
             None => None,
@@ -299,7 +284,7 @@ impl Notifier {
             let folder = self.certificate_url.clone().unwrap_or_else(|| format!("{url}/sns"));
             json.add("SignatureVersion", if is_sha256 { "2" } else { "1" });
             json.add("Signature", BASE64_STANDARD.encode(signature));
-            json.add("SigningCertURL", format!("{folder}/{}", self.certificate_file(&input)));
+            json.add("SigningCertURL", format!("{folder}/{}", input.certificate));
         }
         json.add_some("UnsubscribeURL", notification.unsubscribe_url(url));
         if !notification.attributes.is_empty() {
@@ -367,13 +352,20 @@ mod tests {
 
     use super::*;
     use crate::service::test_node::TestNode;
+    use crate::sns::Signer;
+
+    fn notifier_with_key(config: &Config, pool: Arc<FairPool>) -> Arc<Notifier> {
+        let notifier = Notifier::new(config, pool);
+        notifier.keys.set(Signer::of(&Signer::generate_key()).expect("it is a key"));
+        Arc::new(notifier)
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_burst_is_signed_whole_and_once() {
         const MESSAGES: u64 = MAX_WAITING_JOBS as u64 + 8;
         let (_node, config) = TestNode::starting();
         let pool = Arc::new(FairPool::new(2));
-        let notifier = Arc::new(Notifier::new(&config, [[7; 32]].into_iter(), pool));
+        let notifier = notifier_with_key(&config, pool);
         let notification = |published_ms| SnsNotification {
             published_ms,
             signature: SignatureVersion::Sha1,
@@ -395,9 +387,12 @@ mod tests {
     async fn a_busy_team_gets_only_cached_signatures_and_delays_no_other() {
         let (_node, config) = TestNode::starting();
         let pool = Arc::new(FairPool::new(2));
-        let notifier = Arc::new(Notifier::new(&config, [[7; 32]].into_iter(), Arc::clone(&pool)));
-        let [cached, new] =
-            [1, 2].map(|byte| SignatureInput { signer: 0, hash: vec![byte; 20].into() });
+        let notifier = notifier_with_key(&config, Arc::clone(&pool));
+        let certificate = notifier.keys.current().expect("it has a key").file.clone();
+        let [cached, new] = [1, 2].map(|byte| SignatureInput {
+            certificate: certificate.clone(),
+            hash: vec![byte; 20].into(),
+        });
         assert!(notifier.sign_unless_busy("busy", &cached).await.is_some());
 
         let mut releases = Vec::new();

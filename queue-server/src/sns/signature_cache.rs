@@ -12,8 +12,8 @@ use tokio::sync::OnceCell;
 /// What a signature depends on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct SignatureInput {
-    /// The position of the cluster key from which the signing key is derived, at this node.
-    pub(super) signer: usize,
+    /// The file name of the certificate. It identifies the key at all nodes.
+    pub(crate) certificate: String,
     /// SHA-1 or SHA-256 of the signed fields.
     pub(crate) hash: Bytes,
 }

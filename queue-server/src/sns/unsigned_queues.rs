@@ -45,7 +45,8 @@ mod tests {
 
     #[test]
     fn a_burst_leaves_room_for_others_and_has_one_task() {
-        let input = |byte: u8| SignatureInput { signer: 0, hash: vec![byte].into() };
+        let input =
+            |byte: u8| SignatureInput { certificate: String::new(), hash: vec![byte].into() };
         let mut queues = UnsignedQueues::new(10);
         let tasks = (0..20).filter(|byte| queues.push("burst", input(*byte))).count();
         assert_eq!(tasks, 1);

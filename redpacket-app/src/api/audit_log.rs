@@ -32,6 +32,8 @@ pub(super) struct AuditedCall<'a> {
     pub(super) address: Option<IpAddr>,
     pub(super) operation: &'a str,
     pub(super) subject: &'a str,
+    /// See [`AuditEvent::details`].
+    pub(super) details: &'a str,
 }
 
 impl AuditedCall<'_> {
@@ -54,6 +56,7 @@ impl AuditedCall<'_> {
             address: self.address,
             operation: self.operation.to_owned(),
             subject: self.subject.to_owned(),
+            details: self.details.to_owned(),
             outcome: failure.as_ref().map_or("done", |failure| failure.outcome.name()),
             error: failure.map(|failure| failure.text),
         };
@@ -78,6 +81,6 @@ pub(super) fn log_credential_change(
     failure: Option<&Failure>,
 ) {
     let user = &user_name(user);
-    AuditedCall { caller: user, address, operation, subject: user }
+    AuditedCall { caller: user, address, operation, subject: user, details: "" }
         .log_change(failure.map(LoggedFailure::from));
 }

@@ -144,7 +144,9 @@ impl Authentication {
         peer: &PeerInfo,
     ) -> Result<Caller<'_>, Failure> {
         let caller = match requirement {
-            Requirement::Operator if self.is_backup(path, headers) => Ok(Caller::Operator),
+            Requirement::Operator if peer.may_take_backups() && self.is_backup(path, headers) => {
+                Ok(Caller::Operator)
+            }
             _ => self.identify(requirement, token_in(headers), peer),
         };
         match &caller {
@@ -152,7 +154,7 @@ impl Authentication {
             Err(failure @ Failure::Refused(_)) => {
                 let caller = if peer.names.is_empty() { String::new() } else { peer.caller_name() };
                 let address = peer.client_address(headers);
-                AuditedCall { caller: &caller, address, operation: path, subject: "" }
+                AuditedCall { caller: &caller, address, operation: path, subject: "", details: "" }
                     .log(AuditKind::Unauthenticated, Some(failure.into()));
             }
             Err(_) => {}

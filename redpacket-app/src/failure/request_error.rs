@@ -47,7 +47,7 @@ tercet_machine::refusals! {
     /// The user has a payment password, and the request has none.
     PasswordNeeded = 29, "the payment password is required";
     /// An operator's call has no operator's certificate.
-    OperatorNeeded = 31, "this call requires an operator's client certificate; issue one with: tercet cert issue DIR --ca CA --client operator";
+    OperatorNeeded = 31, "this call requires an operator's client certificate; name the folder `operator` of your cluster with --certs";
     /// The change of the cluster's Raft membership was rejected.
     MembershipChangeRefused = 32, "the members were not changed";
     /// The payment password is easy to guess.

@@ -16,14 +16,20 @@ use crate::node::{Node, start};
 /// A client behind the proxy at 127.0.0.1.
 const CLIENT: &str = "203.0.113.7";
 
-/// Waits until the log has a line for each `[caller, operation, subject, outcome]` from `address`.
+/// Waits until the log has a line for each `[caller, operation, subject, outcome]` from `address`. The details
+/// stand for a subject of `*`.
 fn assert_logged(node: &Node, log: &NamedTempFile, address: &str, expected: &[[&str; 4]]) {
     for expected in expected {
         node.wait_until(&format!("the log has {expected:?}"), || {
             let text = std::fs::read_to_string(log).expect("the log can be read");
             text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()).any(|line| {
-                let fields = ["caller", "operation", "subject", "outcome"];
-                fields.map(|field| line[field].as_str()) == expected.map(Some)
+                let [caller, operation, subject, outcome] = *expected;
+                let details = line["details"].as_str().unwrap_or_default();
+                line["caller"] == caller
+                    && line["operation"] == operation
+                    && line["outcome"] == outcome
+                    && (line["subject"] == subject
+                        || (line["subject"] == "*" && details.contains(subject)))
                     && line["address"] == address
             })
         });
@@ -117,14 +123,14 @@ async fn calls_of_operators_and_failed_authentications_are_logged() {
         &log,
         "127.0.0.1",
         &[
-            ["loopback", "PauseWrites", "shard 1", "done"],
-            ["loopback", "Backup", "shard 1", "done"],
-            ["loopback", "ResumeWrites", "shard 1", "done"],
-            ["loopback", "AddMember", "x in shard 1", "refused"],
-            ["loopback", "PromoteMember", "x in shard 1", "refused"],
-            ["loopback", "RemoveMember", "x in shard 1", "refused"],
+            ["loopback", "PauseWrites", "shard=1 timeout_ms=10000", "done"],
+            ["loopback", "Backup", "hash_only=true", "done"],
+            ["loopback", "ResumeWrites", "shard=1", "done"],
+            ["loopback", "AddMember", "shard=1 node=x", "refused"],
+            ["loopback", "PromoteMember", "shard=1 node=x", "refused"],
+            ["loopback", "RemoveMember", "shard=1 node=x", "refused"],
             ["loopback", "Drain", "drained=false", "done"],
-            ["loopback", "TransferLeader", "shard 1", "refused"],
+            ["loopback", "TransferLeader", "shard=1 to=x", "refused"],
             ["", "/redpacket.ledger.v1.Ledger/FollowJournal", "", "refused"],
         ],
     );

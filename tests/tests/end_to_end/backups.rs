@@ -389,6 +389,7 @@ async fn drain(client: &Client, queue: &str) -> [Vec<u32>; 2] {
 }
 
 #[cfg(feature = "slow")]
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_purged_queue_is_restored_under_another_name() {
     let folder = temp_dir();
@@ -477,11 +478,13 @@ async fn check_restore_into_the_purged_queue(
     cluster.run_ok(&["queue", "update", "orders", "--max-messages", "200"]);
     let interrupted = cluster.run(&["backup", "restore-queue", &first, "orders", "--yes"]);
     assert!(output_text(&interrupted).contains("run this command again"), "{interrupted:?}");
+    let queue = cluster.run_json(&["queue", "inspect", "orders"]);
+    assert_eq!(queue["messages"]["stored"], 200, "it has used all the room");
 
     // The queue is in use meanwhile, and there is a later backup.
     let other = NewMessage { delay_ms: Some(3_600_000), ..message("other", "") };
-    client.send("orders", vec![other]).await.expect("send");
     cluster.run_ok(&["queue", "update", "orders", "--max-messages", "1000"]);
+    client.send("orders", vec![other]).await.expect("send");
     cluster.run_ok(&["backup", "restore-queue", &format!("{target}@latest"), "orders"]);
     assert_eq!(drain(&client, "orders").await, *expected);
     assert_eq!(client.purge_queue("orders").await.expect("purge"), 2, "the delayed ones");

@@ -255,10 +255,14 @@ fn key_permissions_apply_on_each_node_until_revoked() {
         ("4000 (10461)no cam authentication", "4100 (10030)authentication failed");
     wait_for_access(&cluster, (id, secret), ["ok", denied, denied]);
 
-    let second_secret = key_command(&cluster, &["rotate", id, "--overlap", "10m"]);
+    let rotate = |overlap| {
+        let line = key_command(&cluster, &["rotate", id, "--overlap", overlap]);
+        line.split_once(' ').expect("id and secret").1.to_owned()
+    };
+    let second_secret = rotate("10m");
     wait_for_access(&cluster, (id, &second_secret), ["ok", denied, denied]);
     wait_for_access(&cluster, (id, secret), ["ok", denied, denied]);
-    let third_secret = key_command(&cluster, &["rotate", id]);
+    let third_secret = rotate("0s");
     wait_for_access(&cluster, (id, &second_secret), [wrong_secret; 3]);
 
     key_command(&cluster, &["grant", id, "--grant", "ord*=", "--grant", "orders=receive"]);

@@ -53,7 +53,7 @@ fn a_person_signs_in_through_a_provider_of_openid_connect() {
     let output = node.output().expect("run Node.js");
     assert!(output.status.success(), "{}", output_text(&output));
     let log = server.log();
-    let mut pauses = log.lines().filter(|line| line.contains("overrides of orders"));
+    let mut pauses = log.lines().filter(|line| line.contains("name=paused value=true"));
     assert!(pauses.any(|line| line.contains("ann@example.com")), "{log}");
 }
 

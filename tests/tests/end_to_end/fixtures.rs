@@ -1,5 +1,6 @@
 //! Small helpers that several tests share.
 
+use std::path::Path;
 use std::process::Child;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -7,7 +8,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use redpacket_client::phone::{PhoneClient, Session};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tercet_cli::cert::authority::{Authority, CertificateRequest};
 use tercet_client::{Message, NewMessage};
+use tercet_net::CertName;
 use tercet_tests::local::LocalCluster;
 
 /// A message with a text body.
@@ -80,3 +83,14 @@ pub(crate) async fn register(phone: &PhoneClient, user: u128, fund_fen: i64) -> 
 
 /// For a test whose leaders must stay. A busy machine can delay the heartbeats of a debug build.
 pub(crate) const LONG_TIMEOUTS: (&str, &str) = ("TERCET_TIMER_SCALE", "10");
+
+/// Writes a certificate for 127.0.0.1 to the folder `out`. Creates the authority if it is missing.
+pub(crate) fn issue_certificate(authority: &Path, out: &Path, subject: &CertName, days: u32) {
+    if !authority.exists() {
+        Authority::init(authority, 3_650).expect("create the authority");
+    }
+
+    let request = CertificateRequest { subject, hosts: &["127.0.0.1".to_owned()], days };
+    let authority = Authority::open(authority).expect("open the authority");
+    authority.issue(out, &request).expect("issue the certificate");
+}

@@ -1,5 +1,4 @@
-//! The permissions `subscribe` and `operate`, flows that end with the right of their creator, and the
-//! policies that Tercet enforces.
+//! The permissions `subscribe` and `operate`, and the policies that Tercet enforces.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -17,17 +16,17 @@ use crate::teams::{create_key, operate_line, wait_until};
 
 const TOPIC_ARN: &str = "arn:aws:sns:us-east-1:000000000000:news";
 /// A flow that was not stopped has moved its messages after this time.
-const FLOW_TIME: Duration = Duration::from_millis(2_500);
+pub(crate) const FLOW_TIME: Duration = Duration::from_millis(2_500);
 
 /// The holder of a key pair.
-struct Team<'a> {
+pub(crate) struct Team<'a> {
     node: &'a SingleNode,
-    key: Credentials,
+    pub(crate) key: Credentials,
     file: PathBuf,
 }
 
 impl<'a> Team<'a> {
-    fn new(node: &'a SingleNode, grants: &[&str]) -> Self {
+    pub(crate) fn new(node: &'a SingleNode, grants: &[&str]) -> Self {
         let flags: Vec<_> = grants.iter().flat_map(|grant| ["--grant", grant]).collect();
         let key = create_key(node, &flags);
         let file = node.path().join(key.id());
@@ -42,7 +41,7 @@ impl<'a> Team<'a> {
     }
 
     #[track_caller]
-    fn run(&self, line: &str) -> String {
+    pub(crate) fn run(&self, line: &str) -> String {
         match self.try_run(line) {
             Ok(output) => output,
             Err(error) => panic!("{line}: {error}"),
@@ -50,7 +49,7 @@ impl<'a> Team<'a> {
     }
 
     #[track_caller]
-    fn is_refused(&self, line: &str, reason: &str) {
+    pub(crate) fn is_refused(&self, line: &str, reason: &str) {
         let result = self.try_run(line);
         assert!(result.as_ref().is_err_and(|text| text.contains(reason)), "{line}: {result:?}");
     }
@@ -59,20 +58,16 @@ impl<'a> Team<'a> {
         HttpClient::connect(&self.node.http).await.call(request).await
     }
 
-    async fn sqs(&self, action: &str, parameters: Value) -> Answer {
+    pub(crate) async fn sqs(&self, action: &str, parameters: Value) -> Answer {
         self.call(&sqs(&self.key, &self.node.http, action, &parameters.to_string())).await
     }
 
-    async fn sns(&self, pairs: &str) -> Answer {
+    pub(crate) async fn sns(&self, pairs: &str) -> Answer {
         self.call(&sns(&self.key, &self.node.http, pairs)).await
-    }
-
-    fn regrant(&self, grant: &str) {
-        operate_line(self.node, &format!("key grant {} --grant {grant}", self.key.id()));
     }
 }
 
-fn start_with(lines: &[&str]) -> SingleNode {
+pub(crate) fn start_with(lines: &[&str]) -> SingleNode {
     let node = SingleNode::with_keys(&["--shards", "2"]).wait_until_ready();
     for line in lines {
         operate_line(&node, line);
@@ -80,11 +75,11 @@ fn start_with(lines: &[&str]) -> SingleNode {
     node
 }
 
-fn read_json(node: &SingleNode, line: &str) -> Value {
+pub(crate) fn read_json(node: &SingleNode, line: &str) -> Value {
     operate_line(node, &format!("{line} -o json")).parse().expect("JSON")
 }
 
-fn visible(node: &SingleNode, queue: &str) -> u64 {
+pub(crate) fn visible(node: &SingleNode, queue: &str) -> u64 {
     read_json(node, &format!("queue describe {queue}"))["visible"].as_u64().expect("a count")
 }
 
@@ -95,7 +90,7 @@ fn tls_policy(action: &str) -> String {
 }
 
 /// Sends a message, and lets its only delivery time out.
-fn fail_a_message(node: &SingleNode, queue: &str) {
+pub(crate) fn fail_a_message(node: &SingleNode, queue: &str) {
     operate_line(node, &format!("queue send {queue} poison"));
     operate_line(node, &format!("queue receive {queue} --visibility-timeout 1s"));
     let _ = node.run(&["queue", "receive", queue, "--wait", "2s"], Some(&node.operator_key()));
@@ -121,8 +116,8 @@ fn a_subscriber_touches_only_its_own_subscriptions() {
     b.is_refused("topic publish news x", "send");
     assert!(!b.run("subscription list news -o json").contains("hidden"));
     a.run("subscription delete news of-a --yes");
-    assert!(node.log().contains(r#"subject="of-a of news to queue a-inbox""#), "{}", node.log());
-    assert!(node.log().contains("a new key with news=subscribe a-*=send"), "{}", node.log());
+    assert!(node.log().contains("name=of-a subscription={queue=a-inbox"), "{}", node.log());
+    assert!(node.log().contains("grants={pattern=a-* send=true}"), "{}", node.log());
 }
 
 #[test]
@@ -158,8 +153,11 @@ fn an_operator_of_a_queue_pauses_limits_and_redrives_but_sees_no_body() {
     on_call.is_refused("queue receive jobs", "receive");
 
     let id = read_json(&node, "queue peek jobs")[0]["id"].clone();
-    let shown = format!(r#"operation="Peek" subject="jobs: {}""#, id.as_str().expect("an id"));
-    assert!(node.log().contains("overrides of jobs, paused=true"), "{}", node.log());
+    let shown = format!(
+        r#"operation="Peek" subject="jobs" outcome="done" details="reply={}""#,
+        id.as_str().expect("an id")
+    );
+    assert!(node.log().contains("overrides={name=paused value=true}"), "{}", node.log());
     assert!(node.log().contains(&shown), "{}", node.log());
 }
 
@@ -173,74 +171,6 @@ async fn a_create_that_changes_nothing_needs_only_read() {
     assert_eq!(reader.sns("Action=CreateTopic&Name=new").await.status, 403);
     let other = json!({"QueueName": "jobs", "Attributes": {"DelaySeconds": "5"}});
     assert_ne!(reader.sqs("CreateQueue", other).await.status, 200);
-}
-
-#[cfg(feature = "slow")]
-#[test]
-fn flows_wait_while_their_creator_lacks_the_right_and_lose_nothing() {
-    let node = start_with(&["queue create inbox", "queue create ticks"]);
-    let team = Team::new(&node, &["t-*=manage,send", "inbox=send", "ticks=manage,send"]);
-    team.run("topic create t-news");
-    team.run("subscription create t-news all --queue inbox");
-    team.run("queue create t-jobs --dead-letter-queue inbox --dead-letter-after 1");
-    team.run("schedule create ticks tick --every 1s --body tick");
-    team.run("topic publish t-news before");
-    wait_until("they flow", || visible(&node, "inbox") == 1 && visible(&node, "ticks") > 0);
-
-    team.regrant("inbox=");
-    team.regrant("ticks=");
-    team.run("topic publish t-news during");
-    fail_a_message(&node, "t-jobs");
-    let ticks = visible(&node, "ticks");
-    std::thread::sleep(FLOW_TIME);
-    assert_eq!((visible(&node, "inbox"), visible(&node, "ticks")), (1, ticks));
-    let inflows = read_json(&node, "queue inflows inbox");
-    for (inflow, source) in [(&inflows[0], "t-jobs"), (&inflows[1], "t-news/all")] {
-        let shown = (&inflow["source"], &inflow["creator"], &inflow["suspended"]);
-        assert_eq!(shown, (&json!(source), &json!(team.key.id()), &json!(true)), "{inflows}");
-    }
-    assert_eq!(read_json(&node, "schedule list ticks")[0]["suspended"], true);
-
-    team.regrant("inbox=send");
-    team.regrant("ticks=manage,send");
-    wait_until("they resume", || visible(&node, "inbox") == 3 && visible(&node, "ticks") > ticks);
-
-    let owner = Team::new(&node, &["inbox=manage"]);
-    team.is_refused("queue cut inbox t-jobs --yes", "manage");
-    owner.is_refused("queue cut inbox ticks --yes", "leads into this queue");
-    owner.run("queue cut inbox t-jobs --yes");
-    owner.run("queue cut inbox t-news/all --yes");
-    assert_eq!(read_json(&node, "queue inflows inbox"), json!([]));
-}
-
-#[cfg(feature = "slow")]
-#[test]
-fn a_redrive_to_the_sources_waits_while_its_creator_lacks_the_right() {
-    let node = start_with(&[
-        "queue create dead",
-        "queue create jobs --dead-letter-queue dead --dead-letter-after 1 --max-messages 1",
-    ]);
-    fail_a_message(&node, "jobs");
-    wait_until("the dead letter arrives", || visible(&node, "dead") == 1);
-    operate_line(&node, "queue send jobs fills-it");
-    let team = Team::new(&node, &["dead=operate", "jobs=send"]);
-    team.run("queue redrive start dead");
-    team.regrant("jobs=");
-    wait_until("health names it", || {
-        operate_line(&node, "cluster health").contains("dead:redrive")
-    });
-    let flows = read_json(&node, &format!("key flows {}", team.key.id()));
-    assert_eq!(
-        (&flows[0]["source"], &flows[0]["suspended"]),
-        (&json!("dead:redrive"), &json!(true))
-    );
-
-    operate_line(&node, "queue purge jobs --yes");
-    team.regrant("jobs=send");
-    wait_until("it resumes", || {
-        read_json(&node, "queue redrive status dead")["state"] == "completed"
-    });
-    assert_eq!((visible(&node, "dead"), visible(&node, "jobs")), (0, 1));
 }
 
 #[test]
@@ -275,92 +205,6 @@ fn health_warns_of_an_issuer_whose_keys_cannot_be_read() {
     let node = SingleNode::with_keys(&["--oidc-issuer=http://127.0.0.1:9"]).wait_until_ready();
     let warning = "cannot read the keys of the issuer http://127.0.0.1:9";
     wait_until("health warns", || operate_line(&node, "cluster health").contains(warning));
-}
-
-#[test]
-fn a_successor_takes_all_flows_over_also_after_a_revocation() {
-    let node = start_with(&["queue create inbox", "topic create news"]);
-    let grants = ["news=subscribe", "inbox=send", "t-*=manage,send"];
-    let [old, new, newest] = [(); 3].map(|()| Team::new(&node, &grants));
-    old.run("subscription create news all --queue inbox");
-    old.run("subscription create news hook --url http://127.0.0.1:9/own-path");
-    old.run("queue create t-jobs --dead-letter-queue inbox --dead-letter-after 1");
-    old.run("schedule create t-jobs tick --cron @yearly --body tick");
-    let suspended = |team: &Team<'_>| {
-        let flows = read_json(&node, &format!("key flows {}", team.key.id()));
-        flows
-            .as_array()
-            .expect("a list")
-            .iter()
-            .map(|flow| flow["suspended"] == true)
-            .collect::<Vec<_>>()
-    };
-
-    let revoked = operate_line(&node, &format!("key revoke {} --yes", old.key.id()));
-    assert!(revoked.contains("news/all, news/hook, t-jobs, t-jobs:schedule:tick"), "{revoked}");
-    assert_eq!(suspended(&old), [true; 4]);
-    operate_line(&node, "topic publish news waits");
-    new.is_refused(&format!("key hand-over {} {}", old.key.id(), new.key.id()), "manage");
-    operate_line(&node, &format!("key hand-over {} {}", old.key.id(), new.key.id()));
-    wait_until("the copy has waited", || visible(&node, "inbox") == 1);
-
-    operate_line(&node, &format!("key hand-over {} {}", new.key.id(), newest.key.id()));
-    operate_line(&node, &format!("key revoke {} --yes", new.key.id()));
-    assert_eq!(suspended(&newest), [false; 4]);
-    assert!(newest.run("subscription list news").contains("own-path"));
-    newest.run("subscription delete news hook --yes");
-
-    old.is_refused("queue list", "key pair");
-    let refusal =
-        format!(r#"caller="{}" address=127.0.0.1 operation="Authenticate""#, old.key.id());
-    assert!(
-        node.log().contains(&refusal) && !node.log().contains("another shard"),
-        "{}",
-        node.log()
-    );
-}
-
-#[test]
-fn a_cut_also_stops_what_is_waiting() {
-    let node = start_with(&[
-        "quota set inbox --stored-bytes 1",
-        "queue create inbox",
-        "queue create dead",
-        "topic create news",
-        "subscription create news all --queue inbox",
-        "subscription create news removed --queue inbox",
-        "topic publish news a b c",
-        "subscription delete news removed --yes",
-        "queue send dead 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20",
-        "queue redrive start dead --to inbox --rate 1",
-    ]);
-    for source in ["dead:redrive", "news/all", "news/removed"] {
-        assert_eq!(read_json(&node, "queue inflows inbox")[0]["source"], source);
-        operate_line(&node, &format!("queue cut inbox {source} --yes"));
-    }
-    operate_line(&node, "quota delete inbox");
-    // A message may be on its way between the shards.
-    std::thread::sleep(Duration::from_millis(500));
-    let before = visible(&node, "inbox");
-    std::thread::sleep(FLOW_TIME);
-    assert_eq!(visible(&node, "inbox"), before);
-}
-
-#[test]
-fn deleting_a_suspended_subscription_frees_the_quota_of_its_topic() {
-    let node = start_with(&[
-        "quota set news --stored-bytes 3000",
-        "queue create inbox",
-        "topic create news",
-    ]);
-    let team = Team::new(&node, &["news=subscribe", "inbox=send"]);
-    team.run("subscription create news all --queue inbox --dead-letter-queue inbox");
-    team.regrant("inbox=");
-    operate_line(&node, &format!("topic publish news {}", "x".repeat(2_000)));
-    let deleted = operate_line(&node, "subscription delete news all --yes");
-    assert!(deleted.contains("1 waiting messages are dropped"), "{deleted}");
-    assert_eq!(read_json(&node, "queue inflows inbox"), json!([]));
-    wait_until("the quota is free", || read_json(&node, "quota list")[0]["stored_bytes"] == 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -506,4 +350,20 @@ async fn a_consumer_is_shown_with_the_name_of_its_key_pair() {
     HttpClient::connect(&node.http).await.call(&receive).await;
     let consumer = &read_json(&node, "queue inspect jobs")["consumers"][0];
     assert_eq!(json!([consumer["name"], consumer["key"]]), json!(["billing", key.id()]));
+}
+
+#[test]
+fn the_audit_log_has_all_fields_of_a_change_but_no_body_and_no_secret() {
+    let node = start_with(&[
+        "queue create jobs",
+        "schedule create jobs tick --every 1h --body hush",
+        "topic create news",
+        "subscription create news hook --url http://user:hush@127.0.0.1:9/hush",
+    ]);
+    let grants: Vec<_> = (0..20).map(|number| format!("a-queue-of-team-{number}=send")).collect();
+    let team = Team::new(&node, &grants.iter().map(String::as_str).collect::<Vec<_>>());
+
+    let log = node.log();
+    assert!(log.contains("a-queue-of-team-19") && log.contains(team.key.id()), "{log}");
+    assert!(!log.contains("hush") && !log.contains(team.key.secret()), "{log}");
 }

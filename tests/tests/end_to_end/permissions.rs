@@ -96,8 +96,9 @@ fn queue_methods() -> Vec<MethodCase> {
         "ListDeadLetterSources" "srmvup" ListDeadLetterSourcesRequest {
             queue: name(), ..Default::default()
         };
-        "ListInflows" "m" ListInflowsRequest { queue: name(), ..Default::default() };
-        "CutInflow" "m" CutInflowRequest { queue: name(), source: "source".to_owned() };
+        "ChangeFlows" "m" ChangeFlowsRequest { source: name(), ..Default::default() };
+        "ListFlows" "m" ListFlowsRequest { queue: name(), ..Default::default() };
+        "CutInflow" "m" CutInflowRequest { queue: name(), source: "source".to_owned(), dry_run: false };
         "StartRedrive" "mp" StartRedriveRequest { queue: name(), ..StartRedriveRequest::default() };
         "StopRedrive" "mp" StopRedriveRequest { queue: name(), ..StopRedriveRequest::default() };
         "GetRedrive" "srmvup" GetRedriveRequest { queue: name() };
@@ -149,14 +150,14 @@ fn admin_methods() -> Vec<MethodCase> {
         "DeleteQuota" "" tercet_proto::admin::v1::DeleteQuotaRequest::default();
         ["admin.v1.Keys"]
         "RotateDataKey" "" tercet_proto::admin::v1::RotateDataKeyRequest::default();
-        "HandOver" "" tercet_proto::admin::v1::HandOverRequest::default();
+        "UpdateRole" "" tercet_proto::admin::v1::UpdateRoleRequest::default();
         "CreateRole" "" CreateRoleRequest::default();
         "UpdateKey" "" tercet_proto::admin::v1::UpdateKeyRequest::default();
         "CreateKey" "" CreateKeyRequest::default();
         "ListKeys" "" ListKeysRequest::default();
         "RotateKey" "" RotateKeyRequest { id: "AKIDnone".to_owned(), overlap_ms: 0 };
         "GrantKey" "" GrantKeyRequest { id: "AKIDnone".to_owned(), ..GrantKeyRequest::default() };
-        "RevokeKey" "" RevokeKeyRequest { id: "AKIDnone".to_owned() };
+        "RevokeKey" "" RevokeKeyRequest { id: "AKIDnone".to_owned(), ..Default::default() };
     }
 }
 

@@ -10,17 +10,19 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tercet_admin::problem_list::ProblemKind;
+use tercet_net::CertName;
 use tercet_tests::local::{LocalCluster, binary, output_text, temp_dir};
 use tercet_tests::repository::{read, root};
 use tercet_tests::single_node::free_ports;
 
 use crate::dev_server::DevServer;
+use crate::fixtures::issue_certificate;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const LOCAL_KEY: &str = "AKIDlocal:local";
 const METRICS_TOKEN: &str = "a-token-of-at-least-thirty-two-bytes";
 /// The kinds that need a cluster. A test server shows all others.
-const KINDS_OF_NODES: [&str; 4] = ["certificate", "cluster_warning", "degraded", "unavailable"];
+const KINDS_OF_NODES: [&str; 4] = ["expiring", "cluster_warning", "degraded", "unavailable"];
 
 /// The kind of a problem, and its queue or topic.
 type Listed = BTreeSet<(String, String)>;
@@ -369,7 +371,7 @@ fn each_problem_of_a_queue_or_topic_is_listed_for_its_readers_until_it_ends() {
         "topic publish news a",
         "topic create team",
         &format!("subscription create team to-inbox --queue inbox --key {}", key_file.display()),
-        &format!("key grant {creator} --grant '*=read'"),
+        &format!("key grant {creator} --grant '*=read' --flows pause"),
     ]);
     observer.advance("2s");
     observer.run("queue receive work");
@@ -388,7 +390,7 @@ fn each_problem_of_a_queue_or_topic_is_listed_for_its_readers_until_it_ends() {
         ("cluster_warning", ""),
         ("not_delivered", "news"),
         ("subscription_failing", "news"),
-        ("suspended", "team"),
+        ("flow_paused", "team"),
     ];
     let problems = observer.expect(&expected);
     let all = json!(problems).to_string();
@@ -410,7 +412,7 @@ fn each_problem_of_a_queue_or_topic_is_listed_for_its_readers_until_it_ends() {
         "queue purge jobs.fifo --yes",
         "schedule pause full tick",
         "subscription delete news to-url --yes",
-        &format!("key grant {creator} --grant '*=manage,send'"),
+        "flow resume team/to-inbox",
     ]);
     observer.advance("2m");
     observer.run_ok(&["queue receive gone --ack --wait 20s"]);
@@ -449,13 +451,13 @@ fn certificates_of_both_servers_and_lost_nodes_are_listed_until_they_are_repaire
         key_file: None,
     };
     let [certificate, warning, degraded, unavailable] = KINDS_OF_NODES.map(|kind| (kind, ""));
-    for (node, identity, days) in [("2", "--node 2", 20), ("a1", "--app 1", 3)] {
-        observer.run_ok(&[&format!(
-            "cert issue {} --ca {} {identity} --host 127.0.0.1 --valid-for {days}d",
-            path(&format!("certs/{node}")),
-            path("certs/authority")
-        )]);
-    }
+    let issue = |node: &str, subject: CertName, days| {
+        let certs = cluster.path().join("certs");
+        issue_certificate(&certs.join("authority"), &certs.join(node), &subject, days);
+    };
+
+    issue("2", CertName::node("queue", 2), 20);
+    issue("a1", CertName::node("app", 1), 3);
     let deadline = Instant::now() + TIMEOUT;
     let problems = loop {
         let problems = observer.expect(&[certificate]);
@@ -467,7 +469,8 @@ fn certificates_of_both_servers_and_lost_nodes_are_listed_until_they_are_repaire
     assert_eq!(problems[0]["reason"], "node a1: the certificate expires soon");
     check_alerts("TercetApp", &observer.scrape(&url("app")), &problems[..1]);
     observer.take_next_steps(&problems);
-    observer.run_ok(&["cert renew"]);
+    issue("2", CertName::node("queue", 2), 365);
+    issue("a1", CertName::node("app", 1), 365);
     observer.expect(&[]);
 
     let valid = std::fs::read(path("certs/2/tls.crt")).expect("read the certificate");

@@ -10,7 +10,7 @@ use crate::sqs::{ClientProcess, TIMEOUT, install, program};
 /// Runs a class of `tests/sqs/test_grpc.py`.
 fn run_stubs(class: &str, env: &[(&str, &str)]) {
     let cluster = LocalCluster::empty();
-    let up = "dev up --tls --keys --queue-shards 1 --queue-flag=--operator-certificates";
+    let up = "dev up --tls --keys --queue-shards 1";
     cluster.run_ok_with_env(&up.split(' ').collect::<Vec<_>>(), env);
 
     let mut command = program(&install("tests/sqs/venv"), "test_grpc.py");

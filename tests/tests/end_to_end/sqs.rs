@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
-use tercet_tests::local::{LocalCluster, binary, output_text};
+use tercet_net::CertName;
+use tercet_tests::local::{LocalCluster, output_text};
 use tercet_tests::repository::{read, root};
 use tercet_tests::single_node::{SingleNode, free_ports};
 use tercet_tests::skipped::report_skip;
@@ -17,7 +18,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 
-use crate::fixtures::KillOnDrop;
+use crate::fixtures::{KillOnDrop, issue_certificate};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
 /// The test's load balancer drops every nth reply to a send or a publish.
@@ -133,12 +134,9 @@ pub(crate) fn nodes(cluster: &LocalCluster) -> Vec<(String, String)> {
 
 /// Starts a node that serves HTTPS to clients without a certificate. Returns it and its CA file.
 fn start_tls_node(dir: &Path) -> (SingleNode, PathBuf) {
-    for args in ["cert init ca", "cert issue --ca ca --node 1 --host 127.0.0.1 tls"] {
-        let output = Command::new(binary("tercet")).args(args.split(' ')).current_dir(dir).output();
-        let output = output.expect("run tercet");
-        assert!(output.status.success(), "{args}: {}", output_text(&output));
-    }
     let certs = dir.join("tls");
+    issue_certificate(&dir.join("ca"), &certs, &CertName::node("queue", 1), 365);
+
     let args = ["--tls", certs.to_str().expect("UTF-8"), "--tls-open", "http"];
     let (node, ca_file) = (SingleNode::with_local_key(&args), certs.join("ca.crt"));
     let mut curl = Command::new("curl");

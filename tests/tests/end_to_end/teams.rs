@@ -217,13 +217,13 @@ fn the_audit_log_has_backups_but_no_comparisons_of_replicas() {
         let lines = log.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
         lines
             .filter(|line| line["operation"] == "Backup")
-            .map(|line| line["subject"].clone())
+            .map(|line| line["details"].to_string())
             .collect::<Vec<_>>()
     };
     operate(&node, &["check", "replicas"]);
     assert!(audited_shards().is_empty());
     operate(&node, &["backup", "create", &folder.path().join("backup").display().to_string()]);
-    assert!(audited_shards().contains(&"shard 1".into()), "{:?}", audited_shards());
+    assert!(audited_shards().iter().any(|it| it.contains("shard=1")), "{:?}", audited_shards());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -383,7 +383,7 @@ async fn a_key_pair_that_ends_during_a_long_poll_gets_no_message() {
     for (queue, ending) in [
         ("revoked", "key revoke ID --yes"),
         ("expired", "key update ID --expires 1s"),
-        ("rotated", "key rotate ID"),
+        ("rotated", "key rotate ID --overlap 0s"),
         ("denied", "key grant ID --grant *=read"),
     ] {
         create(&mut sender, queue).await.expect("create");

@@ -13,13 +13,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tercet_client::{CertReloader, Client, ClientConfig, Credentials, QueueAttributes, Receive};
-use tercet_net::{Connector, Protocol};
+use tercet_net::{CertName, Connector, Protocol};
 use tercet_tests::local::{LocalCluster, binary};
 use tercet_tests::raw_grpc::RawClient;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
 
-use crate::fixtures::numbered_message;
+use crate::fixtures::{issue_certificate, numbered_message};
 use crate::signed_calls::bytes_field;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -52,15 +52,6 @@ impl Operator {
             credentials: Some(self.credentials.clone()),
             ..ClientConfig::new(&self.nodes)
         }
-    }
-
-    /// Issues a certificate into the directory `out`, and replaces any existing one. `identity` is
-    /// a flag with its value, such as `["--node", "1"]`.
-    fn issue(&self, authority: &Path, out: &Path, identity: [&str; 2]) {
-        let mut command = Command::new(binary("tercet"));
-        command.args(["cert", "issue", "--host", "127.0.0.1"]).args(identity);
-        let issued = command.arg("--ca").arg(authority).arg(out).output().expect("run tercet");
-        assert!(issued.status.success(), "{}", String::from_utf8_lossy(&issued.stderr));
     }
 
     fn authority(&self) -> PathBuf {
@@ -164,17 +155,19 @@ async fn mutual_tls_cluster_survives_failover_and_certificate_renewal() {
     }
 
     // Renew the certificates of all queue nodes and of the operator, under load.
-    for node in ["1", "2", "3"] {
-        operator.issue(
+    for node in 1..=3 {
+        issue_certificate(
             &operator.authority(),
-            &cluster.path().join("certs").join(node),
-            ["--node", node],
+            &cluster.path().join("certs").join(node.to_string()),
+            &CertName::node("queue", node),
+            365,
         );
     }
-    operator.issue(
+    issue_certificate(
         &operator.authority(),
         &cluster.path().join("certs/operator"),
-        ["--client", "operator"],
+        &CertName::Client("operator".to_owned()),
+        365,
     );
     let deadline = Instant::now() + TIMEOUT;
     loop {
@@ -215,7 +208,12 @@ async fn only_members_replicate_and_forward(operator: &Operator) {
         ("a log entry", "Call", &[&[14], &1_u64.to_be_bytes()]),
         ("a stream", "Append", &[&[10]]),
     ];
-    operator.issue(&operator.authority(), &operator.dir.join("certs/99"), ["--node", "99"]);
+    issue_certificate(
+        &operator.authority(),
+        &operator.dir.join("certs/99"),
+        &CertName::node("queue", 99),
+        365,
+    );
     let answer = async |node: &str, address: &str, method: &str, request: &[&[u8]]| {
         let connector = Connector::new(Some(operator.certs(node)));
         let mut raw = RawClient::connect_with(&connector, address, None).await;
@@ -239,15 +237,13 @@ async fn only_members_replicate_and_forward(operator: &Operator) {
 
 async fn untrusted_clients_are_refused(cluster: &LocalCluster, operator: &Operator) {
     let other_ca = cluster.path().join("elsewhere");
-    let created = Command::new(binary("tercet")).args(["cert", "init"]).arg(&other_ca).output();
-    assert!(created.expect("run tercet").status.success());
     let dir = |name: &str| cluster.path().join("certs").join(name);
     // `bare` trusts the cluster's CA but has no certificate. `foreign` has a certificate of another
     // CA and trusts only that. `mixed` has such a certificate and trusts both.
     std::fs::create_dir(dir("bare")).expect("create the directory");
     std::fs::copy(operator.authority().join("ca.crt"), dir("bare/ca.crt")).expect("copy the file");
-    operator.issue(&other_ca, &dir("foreign"), ["--client", "operator"]);
-    operator.issue(&other_ca, &dir("mixed"), ["--client", "operator"]);
+    issue_certificate(&other_ca, &dir("foreign"), &CertName::Client("operator".to_owned()), 365);
+    issue_certificate(&other_ca, &dir("mixed"), &CertName::Client("operator".to_owned()), 365);
     let ca_certificates = [operator.authority(), other_ca].map(|authority| {
         std::fs::read_to_string(authority.join("ca.crt")).expect("read the certificate")
     });

@@ -3,7 +3,7 @@
 //! server buffer large requests.
 
 use std::pin::Pin;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http_body::{Body, Frame};
 use tercet_client::CertReloader;
-use tercet_net::{Connector, Protocol};
-use tercet_tests::local::{binary, temp_dir};
+use tercet_net::{CertName, Connector, Protocol};
+use tercet_tests::local::temp_dir;
 use tercet_tests::single_node::{SingleNode, free_ports, resident_bytes};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
@@ -21,7 +21,7 @@ use tonic::client::GrpcService as _;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-use crate::fixtures::KillOnDrop;
+use crate::fixtures::{KillOnDrop, issue_certificate};
 
 /// Shorter than the server's 30 s timeout for request bodies.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -135,15 +135,10 @@ async fn call_all_methods(connector: &Connector, node: &str) -> Vec<(String, Sta
 /// Creates a CA and certificates for both nodes. Returns the TLS configuration of an anonymous
 /// client, which has only the CA's certificate.
 fn create_certificates(dir: &std::path::Path) -> Arc<CertReloader> {
-    let run = |args: &[&str]| {
-        let mut command = Command::new(binary("tercet"));
-        let output = command.current_dir(dir).arg("cert").args(args).output();
-        let output = output.expect("run tercet");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    };
-    run(&["init", "ca"]);
-    run(&["issue", "queue", "--ca", "ca", "--node", "1", "--host", "127.0.0.1"]);
-    run(&["issue", "app", "--ca", "ca", "--app", "1", "--host", "127.0.0.1"]);
+    for service in ["queue", "app"] {
+        issue_certificate(&dir.join("ca"), &dir.join(service), &CertName::node(service, 1), 365);
+    }
+
     std::fs::create_dir(dir.join("anonymous")).expect("create the directory");
     std::fs::copy(dir.join("ca/ca.crt"), dir.join("anonymous/ca.crt")).expect("copy the file");
     CertReloader::open(&dir.join("anonymous"), None).expect("load the CA's certificate")

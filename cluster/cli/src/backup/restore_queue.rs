@@ -13,10 +13,14 @@ use tercet_client::{Client, GetQueueReply, NewMessage, Override, QueueAttributes
 use tercet_proto::Message as _;
 use tercet_proto::controls::{DELIVER_AT, UNIQUE_KEY, UNIQUE_MODE};
 use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
-use tercet_proto::outcome::{DEAD_LETTER_QUEUE_MISSING, NAME_UNKNOWN};
+use tercet_proto::outcome::{
+    DEAD_LETTER_QUEUE_MISSING, NAME_UNKNOWN, QUEUE_FULL, STORAGE_QUOTA_EXCEEDED,
+};
+use tokio::time::{Instant, sleep};
 
 use super::cluster_key::ClusterKeyOption;
 use crate::error::Error;
+use crate::limits::{RESTORE_ROOM_TIMEOUT, STATUS_POLL_INTERVAL};
 use crate::output::{Confirmation, Progress, Record, note};
 use crate::target::CommonOptions;
 use crate::time::own_time_ms;
@@ -57,6 +61,8 @@ struct Checkpoint {
     sent_before: u64,
     has_created_queue: bool,
     sent: usize,
+    /// The most messages in the next batch, if the queue has lacked room.
+    batch_limit: Option<usize>,
     is_complete: bool,
 }
 
@@ -273,35 +279,53 @@ impl Sender<'_> {
         self.save(QueueAttributes::default()).await?;
 
         let mut progress = Progress::default();
-        let mut batch = Vec::new();
-        let mut batch_bytes = 0;
-        for stored in messages.skip(self.checkpoint.sent) {
-            let stored = stored.map_err(Error::Other)?;
-            let bytes = stored.message.encoded_len();
-            if !batch.is_empty()
-                && (batch.len() == MAX_MESSAGES_PER_CALL || batch_bytes + bytes > MAX_BATCH_BYTES)
-            {
-                self.send(std::mem::take(&mut batch)).await?;
-                batch_bytes = 0;
-                progress.show(&format!("{} messages", self.checkpoint.sent));
-            }
-            batch.push(new_message(stored, own_time_ms()));
-            batch_bytes += bytes;
-        }
+        let mut messages = messages.skip(self.checkpoint.sent).fuse();
+        let mut pending = Vec::new();
 
-        if !batch.is_empty() {
-            self.send(batch).await?;
+        loop {
+            while first_batch(&pending) == pending.len()
+                && let Some(stored) = messages.next()
+            {
+                pending.push(stored.map_err(Error::Other)?);
+            }
+            if pending.is_empty() {
+                return Ok(());
+            }
+
+            let count = self.send(&pending[..first_batch(&pending)]).await?;
+            pending.drain(..count);
+            progress.show(&format!("{} messages", self.checkpoint.sent));
         }
-        Ok(())
     }
 
-    async fn send(&mut self, batch: Vec<NewMessage>) -> Result<(), Error> {
-        let count = batch.len();
-        let sent = self.client.send_with_key(self.queue, self.checkpoint.next_key(), batch).await;
-        sent.map_err(|error| self.interrupted_by(error))?;
+    /// Sends as many of the first messages as the queue has room for, and returns their number.
+    async fn send(&mut self, batch: &[StoredMessage]) -> Result<usize, Error> {
+        let deadline = Instant::now() + RESTORE_ROOM_TIMEOUT;
+        loop {
+            let count = self
+                .checkpoint
+                .batch_limit
+                .map_or(batch.len(), |limit| limit.clamp(1, batch.len()));
+            let messages = batch[..count].iter().map(|it| new_message(it, own_time_ms())).collect();
 
-        self.checkpoint.sent += count;
-        self.save(QueueAttributes::default()).await
+            match self.client.send_with_key(self.queue, self.checkpoint.next_key(), messages).await
+            {
+                Ok(_) => {
+                    self.checkpoint.sent += count;
+                    self.checkpoint.batch_limit = (count < batch.len()).then_some(2 * count);
+                    self.save(QueueAttributes::default()).await?;
+                    return Ok(count);
+                }
+                Err(error) if !lacks_room(&error) || Instant::now() > deadline => {
+                    return Err(self.interrupted_by(error));
+                }
+                Err(_) if count == 1 => sleep(STATUS_POLL_INTERVAL).await,
+                Err(_) => {
+                    self.checkpoint.batch_limit = Some(count / 2);
+                    self.save(QueueAttributes::default()).await?;
+                }
+            }
+        }
     }
 
     /// Gives a new queue the limits of the `original`. Returns how many messages all runs have sent.
@@ -325,15 +349,34 @@ impl Sender<'_> {
 
     fn interrupted_by(&self, error: tercet_client::Error) -> Error {
         Error::Other(format!(
-            "{}; the queue must accept up to {MAX_MESSAGES_PER_CALL} messages at once; when that is cured, run this \
-             command again",
+            "{}; when that is cured, run this command again",
             Error::queue(self.queue)(error)
         ))
     }
 }
 
+/// How many of the first messages fit into one call.
+fn first_batch(messages: &[StoredMessage]) -> usize {
+    let mut bytes = 0;
+    for (count, stored) in messages.iter().enumerate() {
+        bytes += stored.message.encoded_len();
+        if count == MAX_MESSAGES_PER_CALL || (count > 0 && bytes > MAX_BATCH_BYTES) {
+            return count;
+        }
+    }
+    messages.len()
+}
+
+const fn lacks_room(error: &tercet_client::Error) -> bool {
+    matches!(
+        error,
+        tercet_client::Error::Refused { number: QUEUE_FULL | STORAGE_QUOTA_EXCEEDED, .. }
+    )
+}
+
 /// It has no deduplication id and no unique key: the new queue would drop messages that the old one had.
-fn new_message(StoredMessage { message, due_ms }: StoredMessage, now_ms: u64) -> NewMessage {
+fn new_message(StoredMessage { message, due_ms }: &StoredMessage, now_ms: u64) -> NewMessage {
+    let message = message.clone();
     let mut attributes = message.attributes;
     attributes.retain(|attribute| {
         ![DELIVER_AT, UNIQUE_KEY, UNIQUE_MODE].contains(&attribute.name.as_str())

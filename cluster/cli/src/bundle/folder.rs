@@ -3,7 +3,7 @@
 //! ```text
 //!  hosts.toml      which host runs what           bundles/      HOST.bundle
 //!  settings.toml   the operator's settings        prometheus/   the scrape configuration, with its files
-//!  secrets/        the authority and the keys     operator/     the operator's certificate
+//!  secrets/        the authority and the keys     operator/     the certificate for the payments
 //!                                                 ca.crt        for clients
 //! ```
 //! Each writing issues new certificates, so none has to be kept or renewed.
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use tercet_net::{AUTHORITY_FILE, CertName};
 
-use super::format::{APP, Bundle, QUEUE};
+use super::format::{APP, Bundle, QUEUE, Server};
 use super::hosts::Hosts;
 use super::render::{self, Renderer, Settings};
 use crate::cert::AUTHORITY_DAYS;
@@ -23,7 +23,7 @@ use crate::cert::authority::{
 };
 use crate::context::Contexts;
 use crate::error::Error;
-use crate::key::{create_private, random_secret};
+use crate::key::{create_operator_key, create_private, random_secret};
 
 const HOSTS_FILE: &str = "hosts.toml";
 const SETTINGS_FILE: &str = "settings.toml";
@@ -97,10 +97,14 @@ impl Folder {
     }
 
     /// Creates the secrets of the payment server, except its key pair for the queue.
-    pub(super) fn create_app_secrets(&self, site_certificate: &str) -> Result<(), Error> {
+    pub(super) fn create_app_secrets(&self) -> Result<(), Error> {
         self.create_secret(APP.data_key_file, &random_secret())?;
-        self.create_secret(render::PROGRAM_KEY_FILE, &format!("admin.{}", random_secret()))?;
-        replace_file(&self.secret(""), render::SITE_CERTIFICATE_FILE, site_certificate)
+        self.create_secret(render::PROGRAM_KEY_FILE, &format!("admin.{}", random_secret()))
+    }
+
+    /// Stores the company's certificate for the load balancers of a server.
+    pub(super) fn set_certificate(&self, server: &Server, pem: &str) -> Result<(), Error> {
+        replace_file(&self.secret(""), server.web_certificate_file, pem)
     }
 
     /// Stores `hosts`, and writes all that follows from them. Nothing is changed if a setting is invalid,
@@ -111,6 +115,8 @@ impl Folder {
         contexts.check_free_for(&hosts.name, &hosts.grpc_addresses(), &self.operator())?;
         let authority = Authority::open(&self.secret("ca"))?;
         let settings: Settings = read_toml(&self.path.join(SETTINGS_FILE))?;
+        // Nothing stored depends on it, so it is replaced by deleting its file.
+        create_operator_key(&self.secret(render::OPERATOR_KEY_FILE))?;
         let secrets = self.secret("");
         let renderer =
             Renderer { hosts, settings: &settings, authority: &authority, secrets: &secrets };
@@ -127,19 +133,30 @@ impl Folder {
         let folder = self.path.join("prometheus");
         create_directory(&folder)?;
         prometheus.iter().try_for_each(|(name, text)| replace_file(&folder, name, text))?;
-        let subject = CertName::Client(CertName::OPERATOR.to_owned());
-        let request = CertificateRequest { subject: &subject, hosts: &[], days: CERTIFICATE_DAYS };
-        authority.issue(&self.operator(), &request)?;
+        self.write_operator(hosts, &authority)?;
         let is_current_context = contexts.save(
             &hosts.name,
             hosts.grpc_addresses(),
             &hosts.queue.endpoint,
+            &self.secret(render::OPERATOR_KEY_FILE),
             &self.operator(),
         )?;
         let mut bundles: Vec<Bundle> = bundles.into_values().collect();
         bundles.sort_by_key(|bundle| bundle.nodes().next().is_none());
         let hosts = bundles.into_iter().map(|bundle| bundle.host).collect();
         Ok(Written { hosts, is_current_context })
+    }
+
+    /// Only the payment server asks an operator for a certificate.
+    fn write_operator(&self, hosts: &Hosts, authority: &Authority) -> Result<(), Error> {
+        if hosts.app.is_none() {
+            create_directory(&self.operator())?;
+            return replace_file(&self.operator(), AUTHORITY_FILE, authority.trusted());
+        }
+
+        let subject = CertName::Client(CertName::OPERATOR.to_owned());
+        let request = CertificateRequest { subject: &subject, hosts: &[], days: CERTIFICATE_DAYS };
+        authority.issue(&self.operator(), &request)
     }
 
     /// Also deletes the bundles of hosts that have left, so that nobody installs one of them.

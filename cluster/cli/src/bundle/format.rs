@@ -75,6 +75,8 @@ pub(super) struct Server {
     pub(super) data: &'static str,
     /// The file without which its data cannot be read.
     pub(super) data_key_file: &'static str,
+    /// The secret with the company's certificate for its load balancers.
+    pub(super) web_certificate_file: &'static str,
     pub(super) grpc_port: u16,
     pub(super) http_port: u16,
 }
@@ -86,6 +88,7 @@ pub(super) static QUEUE: Server = Server {
     folder: "/etc/tercet/queue",
     data: "/var/lib/tercet/queue",
     data_key_file: "cluster.key",
+    web_certificate_file: "endpoint.pem",
     grpc_port: 7101,
     http_port: 7201,
 };
@@ -97,6 +100,7 @@ pub(super) static APP: Server = Server {
     folder: "/etc/tercet/app",
     data: "/var/lib/tercet/app",
     data_key_file: "session.key",
+    web_certificate_file: "site.pem",
     grpc_port: 7401,
     http_port: 7501,
 };

@@ -8,15 +8,18 @@ use std::io::{ErrorKind, Write as _};
 use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs as _, UdpSocket};
 use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use tokio::time::{Instant, sleep};
 use toml::{Table, Value};
 
+use super::encrypted_keys;
 use super::format::{
     Bundle, Files, HAPROXY_FILE, HAPROXY_FOLDER, NodeBundle, SETTINGS_FILE, Server,
 };
+use super::programs::run;
 use super::render::{HAPROXY_TEMPLATE, is_certificate_file, to_toml};
+use crate::cert::authority::create_directory;
+use crate::cluster_dir::NodeKind;
 use crate::connection;
 use crate::error::Error;
 use crate::limits::{INSTALL_NOTE_INTERVAL, INSTALL_TIMEOUT, LOG_TAIL_LINES, STATUS_POLL_INTERVAL};
@@ -43,6 +46,13 @@ pub(crate) struct InstallOptions {
     /// Install the bundle although the name of its host does not resolve to this machine, as behind NAT.
     #[arg(long)]
     any_host: bool,
+    /// Store the keys as encrypted credentials of systemd, which only this host's TPM can open. Later installations
+    /// keep that.
+    #[arg(long)]
+    encrypt_keys: bool,
+    /// Only write the keys and the certificate of each node to DIR/queue and DIR/app, as for a container.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["restore", "force", "encrypt_keys"])]
+    unpack: Option<PathBuf>,
 }
 
 /// Runs `tercet install`.
@@ -56,6 +66,10 @@ pub(crate) async fn install(
         fs::read_to_string(&install.bundle)
     };
     let bundle = Bundle::parse(&text.map_err(Error::on(&install.bundle))?)?;
+    if let Some(folder) = &install.unpack {
+        return unpack(options, &bundle, folder);
+    }
+
     if !rustix::process::geteuid().is_root() {
         return Err(Error::Other("run this command as root".to_owned()));
     }
@@ -82,11 +96,37 @@ pub(crate) async fn install(
     for node in nodes {
         let result = node.run(install.force).await?;
         records.push(record(node.server.unit, node.name.clone(), result));
+        if node.server.kind == NodeKind::Queue && encrypted_keys::are_needed(node.server) {
+            note(
+                "warning: the cluster key is on the same disk as the messages, so a copy of that disk shows them; add \
+                 --encrypt-keys, or see docs/operate/encryption.md",
+            );
+        }
     }
     if let Some(files) = &bundle.load_balancer {
         write_files(HAPROXY_FOLDER, files, None)?;
         run("systemctl", &["reload-or-restart", "haproxy"])?;
         records.push(record("haproxy", String::new(), "reloaded"));
+    }
+    options.output.list(&records);
+    Ok(true)
+}
+
+fn unpack(options: &CommonOptions, bundle: &Bundle, parent: &Path) -> Result<bool, Error> {
+    let mut records = Vec::new();
+    for (server, node) in bundle.nodes() {
+        let folder = parent.join(server.kind.to_string());
+        create_directory(&folder)?;
+
+        let folder = folder.display().to_string();
+        write_files(&folder, &node.files, None)?;
+        records.push(
+            Record::default().with("node", server.node_name(node.number)).with("folder", folder),
+        );
+    }
+
+    if records.is_empty() {
+        return Err(Error::InvalidArgument(format!("{} runs no node", bundle.host)));
     }
     options.output.list(&records);
     Ok(true)
@@ -127,6 +167,12 @@ impl NodeInstallation {
         settings.extend(options.restore.clone().map(|it| (RESTORE_SETTING.to_owned(), it.into())));
         let installed = Installed::read(server, &node.files)?;
         installed.check_data(server, &settings, &node.files)?;
+
+        let mut files = node.files.clone();
+        if options.encrypt_keys || encrypted_keys::are_in_use(server) {
+            encrypted_keys::encrypt(server, &mut settings, &mut files)?;
+        }
+
         Ok(Self {
             server,
             name: server.node_name(node.number),
@@ -134,7 +180,7 @@ impl NodeInstallation {
             user_id,
             is_outdated: installed.differs_from(&settings, &node.files),
             settings,
-            files: node.files.clone(),
+            files,
         })
     }
 
@@ -152,7 +198,15 @@ impl NodeInstallation {
             fs::write(&marker, "").map_err(Error::on(&marker))?;
         }
         write_files(folder, &self.files, Some(self.user_id))?;
+        let has_encrypted_keys = encrypted_keys::are_in_use(self.server);
+        if has_encrypted_keys {
+            encrypted_keys::add_to_unit(self.server)?;
+        }
         self.write_settings(&self.settings)?;
+        if has_encrypted_keys {
+            encrypted_keys::remove_clear_keys(self.server)?;
+        }
+
         run("systemctl", &["enable", unit])?;
         if must_start {
             // This fails for a unit that has never run.
@@ -236,7 +290,11 @@ impl Installed {
             let path = PathBuf::from(server.path(name));
             match fs::read_to_string(&path) {
                 Ok(text) => drop(files.insert(name.to_owned(), text)),
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    files.extend(
+                        encrypted_keys::decrypt(server, name).map(|key| (name.to_owned(), key)),
+                    );
+                }
                 Err(error) => return Err(Error::on(&path)(error)),
             }
         }
@@ -378,16 +436,4 @@ fn write_files(folder: &str, files: &Files, owner: Option<u32>) -> Result<(), Er
         file.persist(&path).map_err(|error| Error::on(&path)(error.error))?;
     }
     File::open(folder).and_then(|folder| folder.sync_all()).map_err(Error::on(folder))
-}
-
-/// Runs a program, and returns its output. If it fails, the error has that output.
-fn run(program: &str, arguments: &[&str]) -> Result<String, Error> {
-    let output = Command::new(program).args(arguments).env_remove("TERCET_KEY").output();
-    let output = output.map_err(Error::on(Path::new(program)))?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    if output.status.success() {
-        return Ok(text);
-    }
-    let reason = text + &String::from_utf8_lossy(&output.stderr);
-    Err(Error::Other(format!("{program} {}: {}", arguments.join(" "), reason.trim())))
 }

@@ -6,15 +6,18 @@
 //!  tercet cluster bundle ──────┘
 //! ```
 //! The commands on the left only write files; the operator chooses how a bundle gets to its host. A bundle
-//! has no credential of an operator, and not the key of the certificate authority.
+//! lacks the key of the certificate authority.
 
+mod encrypted_keys;
 mod folder;
 mod format;
 mod hosts;
 mod install;
+mod new_authority;
+mod programs;
 mod render;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tercet_proto::admin::v1::{CreateKeyRequest, KeyGrant};
 
@@ -61,6 +64,10 @@ pub(crate) struct InitOptions {
     /// Name under which clients reach the cluster. Default: that of the first load balancer, or else host.
     #[arg(long, value_name = "HOST", value_parser = parse_host)]
     endpoint: Option<String>,
+    /// Your company's certificate for the endpoint: its chain, and then its private key (PEM). Browsers and SQS
+    /// clients then need no ca.crt.
+    #[arg(long, value_name = "FILE", conflicts_with = "no_load_balancer")]
+    certificate: Option<PathBuf>,
     /// Name of your context for the cluster. Default: the name of the folder.
     #[arg(long)]
     name: Option<String>,
@@ -86,6 +93,12 @@ pub(crate) struct BundleOptions {
     /// Name under which clients reach the queue from now on.
     #[arg(long, value_name = "HOST", value_parser = parse_host, conflicts_with = "app")]
     endpoint: Option<String>,
+    /// A new certificate of your company for the load balancer: its chain, and then its private key (PEM).
+    #[arg(long, value_name = "FILE")]
+    certificate: Option<PathBuf>,
+    /// Take a step in replacing the certificate authority. Install all bundles before the next step.
+    #[arg(long, value_enum, value_name = "STEP")]
+    new_authority: Option<new_authority::Step>,
     /// Change the hosts of the payment server instead of those of the queue.
     #[arg(long)]
     app: bool,
@@ -138,7 +151,13 @@ pub(crate) fn init(options: &CommonOptions, init: InitOptions) -> Result<bool, E
         name.ok_or_else(|| Error::InvalidArgument("name the context with --name".to_owned()))?;
     let hosts = Hosts { name, queue: init.nodes.tier(endpoint, load_balancers)?, app: None };
     hosts.check()?;
+    let certificate =
+        init.certificate.map(|file| read_certificate(&file, &hosts.queue)).transpose()?;
+
     let folder = Folder::create(init.out, &hosts)?;
+    if let Some(certificate) = certificate {
+        folder.set_certificate(&QUEUE, &certificate)?;
+    }
     let written = folder.write(&hosts)?;
     let Tier { endpoint, nodes, .. } = &hosts.queue;
     let mut change = Change::default();
@@ -172,6 +191,13 @@ pub(crate) fn update(options: &CommonOptions, update: &BundleOptions) -> Result<
     if let Some(endpoint) = &update.endpoint {
         tier.endpoint.clone_from(endpoint);
     }
+    if let Some(file) = &update.certificate {
+        folder.set_certificate(server, &read_certificate(file, tier)?)?;
+    }
+    if let Some(step) = update.new_authority {
+        new_authority::take_step(&folder, step)?;
+    }
+
     let mut change = if is_new_cluster {
         Change::restore()
     } else {
@@ -200,20 +226,30 @@ pub(crate) async fn add_payments(
         let advice = "change its hosts with: tercet cluster bundle --app";
         return Err(Error::Other(format!("this cluster has a payment server; {advice}")));
     }
-    hosts.app = Some(payments.nodes.tier(payments.site, payments.load_balancer)?);
+    let tier = payments.nodes.tier(payments.site, payments.load_balancer)?;
+    let certificate = read_certificate(&payments.certificate, &tier)?;
+    hosts.app = Some(tier);
     hosts.check()?;
-    let file = &payments.certificate;
-    let certificate = std::fs::read_to_string(file).map_err(Error::on(file))?;
-    if !certificate.contains("BEGIN CERTIFICATE") || !certificate.contains("PRIVATE KEY") {
-        let reason =
-            format!("{} must have a certificate and its private key, as PEM", file.display());
-        return Err(Error::InvalidArgument(reason));
-    }
+
     create_app_key_pair(&folder, &hosts).await?;
-    folder.create_app_secrets(&certificate)?;
+    folder.create_app_secrets()?;
+    folder.set_certificate(&APP, &certificate)?;
     let written = folder.write(&hosts)?;
     report(options, &folder, &hosts, &written, &Change::default());
     Ok(true)
+}
+
+/// Fails unless the load balancers of `tier` can use the file.
+fn read_certificate(file: &Path, tier: &Tier) -> Result<String, Error> {
+    if tier.load_balancers.is_empty() {
+        return Err(Error::InvalidArgument("--certificate needs a --load-balancer".to_owned()));
+    }
+
+    let pem = std::fs::read_to_string(file).map_err(Error::on(file))?;
+    match tercet_tls::check_web_certificate(&pem, &tier.endpoint) {
+        Ok(_) => Ok(pem),
+        Err(reason) => Err(Error::InvalidArgument(format!("{}: {reason}", file.display()))),
+    }
 }
 
 /// Creates the payment server's key pair in the folder's cluster, unless an interrupted command has done so.
@@ -226,7 +262,10 @@ async fn create_app_key_pair(folder: &Folder, hosts: &Hosts) -> Result<(), Error
     let _ = std::fs::remove_file(&file);
     // The folder names the cluster, so its context may be protected.
     crate::safeguard::announce(hosts.name.clone());
-    connection::configure(&CredentialFiles { key: None, certs: Some(folder.operator()) })?;
+    connection::configure(&CredentialFiles {
+        key: Some(folder.secret(render::OPERATOR_KEY_FILE)),
+        certs: Some(folder.operator()),
+    })?;
     let cluster =
         ClusterOptions { server: hosts.queue.grpc_addresses(&QUEUE), ..Default::default() };
     let grant = |pattern: &str| KeyGrant {
@@ -306,6 +345,8 @@ fn report(
     steps.push(format!("tercet cluster health --wait 2m{context}"));
 
     let endpoint = render::public_url(&QUEUE, &hosts.queue);
+    let clients =
+        if folder.secret(QUEUE.web_certificate_file).exists() { "gRPC clients" } else { "clients" };
     let usage = if written.is_current_context { "in use" } else { "saved" };
     let balancers = hosts.tiers().flat_map(|(_, tier)| tier.load_balancers.clone());
     let balancers = balancers.collect::<Vec<_>>().join(", ");
@@ -313,7 +354,7 @@ fn report(
         if balancers.is_empty() { balancers } else { format!(", and HAProxy on {balancers}") };
     let text = format!(
         "The bundles are written, with certificates for a year. The context {} is {usage}.
-  endpoint    {endpoint}; clients need {path}/ca.crt
+  endpoint    {endpoint}; {clients} need {path}/ca.crt
   settings    {path}/settings.toml
   Prometheus  {path}/prometheus/scrape.yml
 Keep a copy of {path} in a safe place: without its keys, no message and no backup can be read.

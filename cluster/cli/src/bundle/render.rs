@@ -20,8 +20,7 @@ pub(super) const METRICS_TOKEN_FILE: &str = "metrics.token";
 pub(super) const PROGRAM_KEY_FILE: &str = "program.key";
 /// The payment server's key pair for its queues.
 pub(super) const QUEUE_KEY_FILE: &str = "app-queue.key";
-/// The public certificate of the payment site, with its key.
-pub(super) const SITE_CERTIFICATE_FILE: &str = "site.pem";
+pub(super) const OPERATOR_KEY_FILE: &str = "operator.key";
 pub(super) const HAPROXY_TEMPLATE: &str = include_str!("haproxy.cfg");
 const HAPROXY_GRPC_TEMPLATE: &str = include_str!("haproxy-grpc.cfg");
 /// Keeps each phone at one node, which has its place in line during a peak.
@@ -30,9 +29,6 @@ const HAPROXY_PHONE_AFFINITY: &str = "  balance hdr(authorization)\n  hash-type 
 const PUBLIC_GRPC_PORT: u16 = 7001;
 /// As in [`HAPROXY_GRPC_TEMPLATE`].
 const LOAD_BALANCER_GRPC_PORT: i64 = 7443;
-/// No node sees the certificate of a load balancer, so none can warn of its end. It outlives those of the
-/// nodes, also if an operator skips the load balancer once. Apple's systems accept at most 825 days.
-const LOAD_BALANCER_DAYS: u32 = 820;
 /// The payment server's key pair has a grant only for the topics of this journal.
 const JOURNAL_TOPIC: &str = "journal";
 /// Settings that only a flag of a command can give, with that flag.
@@ -82,24 +78,17 @@ impl Renderer<'_> {
         std::fs::read_to_string(&path).map_err(Error::on(&path))
     }
 
-    fn certificate(
-        &self,
-        subject: &CertName,
-        host: &str,
-        tier: &Tier,
-        days: u32,
-    ) -> Result<Files, Error> {
+    fn certificate(&self, subject: &CertName, host: &str, tier: &Tier) -> Result<Files, Error> {
         let mut hosts = vec![host.to_owned(), tier.endpoint.clone()];
         hosts.dedup();
-        let request = CertificateRequest { subject, hosts: &hosts, days };
+        let request = CertificateRequest { subject, hosts: &hosts, days: CERTIFICATE_DAYS };
         let files = self.authority.sign(&request)?.into_iter();
-        let files = files.filter(|(name, _)| is_certificate_file(name));
         Ok(files.map(|(name, text)| (name.to_owned(), text)).collect())
     }
 
     fn node(&self, server: &Server, tier: &Tier, node: &Node) -> Result<NodeBundle, Error> {
         let subject = node_name(server.kind, node.number);
-        let mut files = self.certificate(&subject, &node.host, tier, CERTIFICATE_DAYS)?;
+        let mut files = self.certificate(&subject, &node.host, tier)?;
         let mut fixed = Table::new();
         for (setting, file) in key_files(server) {
             files.insert((*file).to_owned(), self.secret(file)?);
@@ -135,8 +124,7 @@ impl Renderer<'_> {
         let tier = &self.hosts.queue;
         let given = &self.settings.queue;
         let mut settings = table([
-            ("operator-certificates", true.into()),
-            ("tls-open", vec!["http"].into()),
+            ("tls-open", vec!["http", "grpc"].into()),
             ("public-url", public_url(&QUEUE, tier).into()),
         ]);
         if has_load_balancer(tier) {
@@ -154,7 +142,7 @@ impl Renderer<'_> {
 
     fn app_defaults(&self, tier: &Tier) -> Table {
         table([
-            ("tls-open", vec!["http"].into()),
+            ("tls-open", vec!["http", "grpc"].into()),
             ("origin", public_url(&APP, tier).into()),
             ("queue", self.hosts.queue.grpc_addresses(&QUEUE).into()),
         ])
@@ -187,21 +175,38 @@ impl Renderer<'_> {
     }
 
     fn load_balancer(&self, server: &Server, tier: &Tier, host: &str) -> Result<Files, Error> {
-        let certificate = match server.kind {
-            NodeKind::Queue => {
-                let subject = CertName::Client("load-balancer".to_owned());
-                let files = self.certificate(&subject, host, tier, LOAD_BALANCER_DAYS)?;
-                let parts = [CERTIFICATE_FILE, KEY_FILE].into_iter();
-                parts.filter_map(|name| files.get(name).cloned()).collect()
-            }
-            NodeKind::App => self.secret(SITE_CERTIFICATE_FILE)?,
+        let certificate = if self.secrets.join(server.web_certificate_file).exists()
+            || server.kind == NodeKind::App
+        {
+            self.secret(server.web_certificate_file)?
+        } else {
+            let files =
+                self.certificate(&CertName::Client("load-balancer".to_owned()), host, tier)?;
+            [CERTIFICATE_FILE, KEY_FILE]
+                .iter()
+                .filter_map(|name| files.get(*name).cloned())
+                .collect()
         };
+        let expiry_s =
+            tercet_tls::check_web_certificate(&certificate, &tier.endpoint).map_err(|reason| {
+                let flags = if server.kind == NodeKind::App {
+                    "--app --certificate"
+                } else {
+                    "--certificate"
+                };
+                Error::Other(format!(
+                    "secrets/{}: {reason}; give a new one with {flags}",
+                    server.web_certificate_file
+                ))
+            })?;
+
         let servers = tier.nodes.iter().map(|Node { number, host, .. }| {
             // This name is in each node's certificate, also if the host is known only by its address.
             let name = node_name(server.kind, *number).dns();
             format!("  server node{number} {host}:{} verifyhost {name}", server.http_port)
         });
-        let mut config = HAPROXY_TEMPLATE.to_owned() + &lines(servers);
+        let mut config =
+            HAPROXY_TEMPLATE.replace("@EXPIRY@", &expiry_s.to_string()) + &lines(servers);
 
         if server.kind == NodeKind::Queue {
             config += HAPROXY_GRPC_TEMPLATE;
@@ -270,9 +275,13 @@ pub(super) fn to_toml(value: &impl Serialize) -> Result<String, Error> {
 }
 
 /// The secrets that a server gets, with the settings that name them.
-const fn key_files(server: &Server) -> &'static [(&'static str, &'static str)] {
+pub(super) const fn key_files(server: &Server) -> &'static [(&'static str, &'static str)] {
     match server.kind {
-        NodeKind::Queue => &[("cluster-key", "cluster.key"), ("backup-key", BACKUP_KEY_FILE)],
+        NodeKind::Queue => &[
+            ("cluster-key", "cluster.key"),
+            ("backup-key", BACKUP_KEY_FILE),
+            ("operator-key", OPERATOR_KEY_FILE),
+        ],
         NodeKind::App => &[
             ("session-key-file", "session.key"),
             ("backup-key", BACKUP_KEY_FILE),

@@ -22,10 +22,15 @@ fn bundles(settings: &str) -> Result<BTreeMap<String, Bundle>, Error> {
     let secrets = tempfile::tempdir().expect("a temporary directory");
     let secrets = secrets.path();
     let files =
-        "cluster.key,backup.key,metrics.token,session.key,program.key,app-queue.key,site.pem";
+        "cluster.key,backup.key,metrics.token,session.key,program.key,app-queue.key,operator.key";
     for name in names(files) {
         std::fs::write(secrets.join(&name), name.to_uppercase()).expect("it is written");
     }
+    let site =
+        rcgen::generate_simple_self_signed(["sqs.example".to_owned()]).expect("a certificate");
+    let site = format!("SITE.PEM\n{}{}", site.cert.pem(), site.signing_key.serialize_pem());
+    std::fs::write(secrets.join("site.pem"), site).expect("it is written");
+
     Authority::init(&secrets.join("ca"), 30).expect("an authority");
     let authority = &Authority::open(&secrets.join("ca")).expect("the authority");
     let app = Some(tier("c,d,e", "pay"));
@@ -43,11 +48,12 @@ fn a_host_gets_only_the_secrets_that_it_needs() {
         ("c", [true, true, true, false], 2),
         ("d", [false, true, true, false], 1),
         ("lb", [false; 4], 1),
-        ("pay", [false, false, false, true], 0),
+        ("pay", [false, false, false, true], 1),
     ] {
         let text = to_toml(&bundles[host]).expect("it is TOML");
         assert_eq!(secrets.map(|secret| text.contains(secret)), expected, "{host}");
         assert_eq!(text.matches("BEGIN PRIVATE KEY").count(), private_keys, "{host}");
+        assert_eq!(text.contains("OPERATOR.KEY"), text.contains("CLUSTER.KEY"), "{host}");
         assert!(Bundle::parse(&text).is_ok_and(|bundle| bundle.host == host));
     }
 }

@@ -19,16 +19,14 @@ use crate::error::Error;
 
 /// Default validity of a certificate.
 pub(crate) const CERTIFICATE_DAYS: u32 = 365;
-const AUTHORITY_KEY_FILE: &str = "ca.key";
-/// The names in a certificate, one per line. Renewals read them.
-pub(super) const NAMES_FILE: &str = "names";
+pub(crate) const AUTHORITY_KEY_FILE: &str = "ca.key";
 /// Certificates are backdated by this much, because clocks differ.
 const CLOCK_SKEW: Duration = Duration::from_secs(3600);
 /// The name of an authority includes this many bytes of its public key.
 const KEY_ID_BYTES: usize = 8;
 
 /// Whether a directory holds an authority, and not the remains of an interrupted `init`.
-pub(super) fn is_complete(directory: &Path) -> bool {
+pub(crate) fn is_complete(directory: &Path) -> bool {
     directory.join(AUTHORITY_KEY_FILE).exists()
 }
 
@@ -38,7 +36,7 @@ pub(crate) fn node_name(kind: NodeKind, number: u64) -> CertName {
 }
 
 /// A certificate authority.
-pub(crate) struct Authority {
+pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     /// The content of ca.crt: the certificate of this authority, and possibly those of other
     /// trusted authorities (PEM).
@@ -46,16 +44,18 @@ pub(crate) struct Authority {
 }
 
 /// A certificate to be issued.
-pub(crate) struct CertificateRequest<'a> {
-    pub(crate) subject: &'a CertName,
+pub struct CertificateRequest<'a> {
+    /// Whose it is.
+    pub subject: &'a CertName,
     /// Other names and addresses by which callers connect.
-    pub(crate) hosts: &'a [String],
-    pub(crate) days: u32,
+    pub hosts: &'a [String],
+    /// How long it is valid.
+    pub days: u32,
 }
 
 impl Authority {
     /// Creates an authority. Fails if the directory already holds one.
-    pub(crate) fn init(directory: &Path, days: u32) -> Result<(), Error> {
+    pub fn init(directory: &Path, days: u32) -> Result<(), Error> {
         if is_complete(directory) {
             let name = directory.display();
             let reason =
@@ -73,7 +73,7 @@ impl Authority {
     }
 
     /// Opens an authority. Fails if a file cannot be read, or the key is invalid.
-    pub(crate) fn open(directory: &Path) -> Result<Self, Error> {
+    pub fn open(directory: &Path) -> Result<Self, Error> {
         let read = |name: &str| {
             let path = directory.join(name);
             fs::read_to_string(&path).map_err(Error::on(&path))
@@ -86,11 +86,7 @@ impl Authority {
 
     /// Issues a certificate with a new key. Fails if a name is invalid, or a file cannot be
     /// written.
-    pub(crate) fn issue(
-        &self,
-        directory: &Path,
-        request: &CertificateRequest<'_>,
-    ) -> Result<(), Error> {
+    pub fn issue(&self, directory: &Path, request: &CertificateRequest<'_>) -> Result<(), Error> {
         install(directory, &self.sign(request)?)
     }
 
@@ -103,7 +99,7 @@ impl Authority {
     pub(crate) fn sign(
         &self,
         request: &CertificateRequest<'_>,
-    ) -> Result<[(&'static str, String); 4], Error> {
+    ) -> Result<[(&'static str, String); 3], Error> {
         let CertificateRequest { subject, hosts, days } = request;
         if !subject.is_valid() {
             let reason = "a client name may contain only lower-case letters, digits and hyphens";
@@ -112,13 +108,12 @@ impl Authority {
         let is_reserved =
             |host: &&String| host.trim_end_matches('.').to_ascii_lowercase().ends_with(".tercet");
         if let Some(host) = hosts.iter().find(is_reserved) {
-            let reason = "names in .tercet are reserved; use --node, --app or --client";
+            let reason = "names in .tercet are reserved";
             return Err(Error::Other(format!("{host}: {reason}")));
         }
         let key = KeyPair::generate().map_err(|error| to_error(&error))?;
         let names: Vec<String> =
             std::iter::once(subject.dns()).chain(hosts.iter().cloned()).collect();
-        let names_text = names.join("\n") + "\n";
         let mut params = CertificateParams::new(names).map_err(|error| to_error(&error))?;
         params.distinguished_name.push(DnType::CommonName, subject.to_string());
         // Strict verifiers require this extension, for example that of Python since 3.13.
@@ -133,7 +128,6 @@ impl Authority {
         let certificate = params.signed_by(&key, &self.issuer).map_err(|error| to_error(&error))?;
         Ok([
             (AUTHORITY_FILE, self.trusted.clone()),
-            (NAMES_FILE, names_text),
             (KEY_FILE, key.serialize_pem()),
             (CERTIFICATE_FILE, certificate.pem()),
         ])

@@ -124,8 +124,9 @@ impl Api {
         let target = target.map_err(Error::call(&what))?;
         let body = body.map(|body| body.to_string()).unwrap_or_default();
         let response = tokio::time::timeout(CALL_TIMEOUT, target.send(method, body.into())).await;
-        let (status, reply) = response.map_err(Error::call(&what))?.map_err(Error::call(&what))?;
-        let reply: Value = serde_json::from_slice(&reply).unwrap_or_default();
+        let response = response.map_err(Error::call(&what))?.map_err(Error::call(&what))?;
+        let status = response.status();
+        let reply: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         if status.is_success() {
             return Ok(Some(reply));
         }

@@ -18,8 +18,8 @@ use crate::{admin, key, units};
 const KEY_PAIR_FILE: &str = "key";
 /// Begins the inventory's entry for a role.
 const ROLE_ITEM: &str = "role.";
-/// Such an entry says that flows under the role's name are its own.
-const ROLE_EXISTED: &str = "existed";
+/// Only a person stops a flow.
+const KEEP_FLOWS: &str = "--flows=keep";
 
 /// Succeeds when the cluster is as the plan says, and healthy.
 pub(super) async fn reconcile(
@@ -88,7 +88,7 @@ async fn create_key_pair(
     if let Some(key) = keys.iter().find(|key| Some(key.id.as_str()) == id) {
         let changes = grant_changes(&key.grants, &wanted.grants).map_err(Error::call(name))?;
         if !changes.is_empty() {
-            tercet(&with_grants(&["key", "grant", key.id.as_str()], &changes)).await?;
+            tercet(&with_grants(&["key", "grant", key.id.as_str(), KEEP_FLOWS], &changes)).await?;
         }
         return Ok(());
     }
@@ -110,7 +110,8 @@ async fn apply_roles(api: &Api, plan: &Plan, keys: &[Key]) -> Result<(), Error> 
     for name in inventory.keys().filter_map(|item| item.strip_prefix(ROLE_ITEM)) {
         if plan.roles.iter().all(|role| role.name != name) {
             if find_role(keys, name).is_some() {
-                note(tercet(&["role", "delete", name, "--yes"]).await?.trim());
+                note(tercet(&["role", "delete", name, "--yes", KEEP_FLOWS]).await?.trim());
+                show_kept_flows(name).await;
             }
             api.unset(&plan.inventory, &format!("{ROLE_ITEM}{name}")).await?;
         }
@@ -125,15 +126,11 @@ async fn apply_roles(api: &Api, plan: &Plan, keys: &[Key]) -> Result<(), Error> 
     }
     for role in &plan.roles {
         let item = format!("{ROLE_ITEM}{}", role.name);
-        let stored = find_role(keys, &role.name);
-        let has_existed =
-            stored.is_some() || inventory.get(&item).is_some_and(|it| it == ROLE_EXISTED);
-        let state = if has_existed { ROLE_EXISTED } else { "planned" };
-        if inventory.get(&item).is_none_or(|noted| noted != state) {
-            let files = Files::from([(item, state.to_owned())]);
+        if !inventory.contains_key(&item) {
+            let files = Files::from([(item, "planned".to_owned())]);
             api.set(&plan.inventory, &plan.release, &files).await?;
         }
-        apply_role(role, stored, has_existed).await?;
+        apply_role(role, find_role(keys, &role.name)).await?;
     }
     Ok(())
 }
@@ -142,7 +139,13 @@ fn find_role<'a>(keys: &'a [Key], name: &str) -> Option<&'a Key> {
     keys.iter().find(|key| key.id.strip_prefix("role/") == Some(name))
 }
 
-async fn apply_role(role: &Role, stored: Option<&Key>, has_existed: bool) -> Result<(), Error> {
+async fn show_kept_flows(role: &str) {
+    let flows = tercet(&["flow", "list", "--creator", &format!("role/{role}")]).await;
+    let flows = flows.unwrap_or_else(|error| error.to_string());
+    note(&format!("the flows of role {role} go on, until you pause them:\n{flows}"));
+}
+
+async fn apply_role(role: &Role, stored: Option<&Key>) -> Result<(), Error> {
     let name = role.name.as_str();
     let max_session = units::duration(&role.max_session).map_err(Error::call(name))?;
     let trust = Trust {
@@ -152,28 +155,33 @@ async fn apply_role(role: &Role, stored: Option<&Key>, has_existed: bool) -> Res
         subject: role.subject.clone(),
         max_session_s: max_session.as_secs().try_into().unwrap_or(u32::MAX),
     };
-    if let Some(stored) = stored.filter(|stored| stored.trust.as_ref() == Some(&trust)) {
-        let changes = grant_changes(&stored.grants, &role.grants).map_err(Error::call(name))?;
-        if !changes.is_empty() {
-            tercet(&with_grants(&["role", "grant", name], &changes)).await?;
-            note(&format!("role {name} changed"));
-        }
+    let trust_flags = [
+        ["--issuer", &role.issuer],
+        ["--audience", &role.audience],
+        ["--claim", &role.claim],
+        ["--subject", &role.subject],
+        ["--max-session", &role.max_session],
+    ]
+    .concat();
+
+    let Some(stored) = stored else {
+        tercet(&[with_grants(&["role", "create", name], &role.grants), trust_flags].concat())
+            .await?;
+        note(&format!("role {name} created"));
         return Ok(());
+    };
+
+    if stored.trust.as_ref() != Some(&trust) {
+        tercet(&[vec!["role", "update", name, KEEP_FLOWS], trust_flags].concat()).await?;
+        note(&format!("the trust of role {name} changed"));
+        show_kept_flows(name).await;
     }
-    let mut command = with_grants(&["role", "create", name], &role.grants);
-    command.extend(["--issuer", role.issuer.as_str(), "--audience", role.audience.as_str()]);
-    command.extend(["--claim", role.claim.as_str(), "--subject", role.subject.as_str()]);
-    command.extend(["--max-session", role.max_session.as_str()]);
-    // Whom a role trusts cannot be changed in place.
-    if stored.is_some() {
-        tercet(&["role", "delete", name, "--yes"]).await?;
+    let changes = grant_changes(&stored.grants, &role.grants).map_err(Error::call(name))?;
+    if !changes.is_empty() {
+        tercet(&with_grants(&["role", "grant", name, KEEP_FLOWS], &changes)).await?;
+        note(&format!("the grants of role {name} changed"));
+        show_kept_flows(name).await;
     }
-    // An earlier attempt may have deleted the role, and failed to create it.
-    if has_existed {
-        command.push("--resume-flows");
-    }
-    tercet(&command).await?;
-    note(&format!("role {name} created"));
     Ok(())
 }
 

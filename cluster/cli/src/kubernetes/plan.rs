@@ -13,8 +13,10 @@ pub(super) struct Plan {
     pub(super) keys: Vec<RandomKey>,
     /// Absent if somebody else issues the certificates.
     pub(super) authority: Option<Authority>,
-    /// The certificate with which this pod calls the nodes.
+    /// The certificate with which this pod calls the payment nodes.
     pub(super) operator: String,
+    /// The key pair with which it calls the queue nodes.
+    pub(super) operator_key: String,
     pub(super) nodes: Vec<Node>,
     pub(super) key_pair: Option<KeyPair>,
     pub(super) roles: Vec<Role>,
@@ -60,8 +62,8 @@ pub(super) struct Authority {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct Certificate {
     pub(super) secret: String,
-    /// For `tercet cert issue`.
-    pub(super) flags: Vec<String>,
+    /// Its name within the cluster, and then those of its hosts.
+    pub(super) names: Vec<String>,
 }
 
 /// A node that must be a member.

@@ -5,24 +5,29 @@
 use std::io::Write as _;
 use std::path::Path;
 
-use tercet_net::{AUTHORITY_FILE, CERTIFICATE_FILE, CertReloader, KEY_FILE};
+use tercet_net::{AUTHORITY_FILE, CERTIFICATE_FILE, CertName, CertReloader, KEY_FILE};
 
 use super::api::{Api, Files};
 use super::plan::{Authority, Certificate, Creation, Plan};
-use super::{path_text, tercet};
+use crate::cert::AUTHORITY_DAYS;
+use crate::cert::authority::{
+    AUTHORITY_KEY_FILE, Authority as Issuer, CERTIFICATE_DAYS, CertificateRequest,
+};
 use crate::error::Error;
+use crate::key::{OPERATOR_ID, random_secret};
 use crate::limits::RENEW_CERTIFICATES_WITHIN;
 use crate::output::note;
 
 const CERTIFICATE_FILES: [&str; 3] = [AUTHORITY_FILE, KEY_FILE, CERTIFICATE_FILE];
 const AUTHORITY_FILES: [&str; 2] = [AUTHORITY_FILE, AUTHORITY_KEY_FILE];
-const AUTHORITY_KEY_FILE: &str = "ca.key";
+/// The entry of the secret with the operator's key pair.
+const OPERATOR_KEY_FILE: &str = "key";
 /// The entry with the public key of the authority that has signed a certificate.
 const SIGNER_FILE: &str = "signer";
-/// The entry with the flags by which a certificate was issued. Certificates of others lack it.
-const FLAGS_FILE: &str = "flags";
+/// The entry with the names for which a certificate was issued. Certificates of others lack it.
+const NAMES_FILE: &str = "names";
 
-/// Makes the secrets as the plan says, and copies the operator's certificate to `state`.
+/// Makes the secrets as the plan says, and copies the operator's credentials to `state`.
 pub(super) async fn reconcile(api: &Api, plan: &Plan, state: &Path) -> Result<(), Error> {
     // A missing key must not keep the certificates from being renewed.
     let keys = create_keys(api, plan).await;
@@ -31,13 +36,18 @@ pub(super) async fn reconcile(api: &Api, plan: &Plan, state: &Path) -> Result<()
     }
     let operator = api.get(&plan.operator).await?.ok_or_else(|| missing(&plan.operator))?;
     write_files(&state.join("operator"), &plan.operator, &operator, &CERTIFICATE_FILES)?;
+
+    let new =
+        Files::from([(OPERATOR_KEY_FILE.to_owned(), format!("{OPERATOR_ID} {}", random_secret()))]);
+    let key_pair =
+        get_or_create(api, plan, &plan.operator_key, Creation::Always, async { Ok(new) }).await?;
+    write_files(&state.join("operator"), &plan.operator_key, &key_pair, &[OPERATOR_KEY_FILE])?;
     keys
 }
 
 async fn create_keys(api: &Api, plan: &Plan) -> Result<(), Error> {
     for key in &plan.keys {
-        let [high, low] = rand::random::<[u128; 2]>();
-        let new = Files::from([(key.file.clone(), format!("{high:032x}{low:032x}"))]);
+        let new = Files::from([(key.file.clone(), random_secret())]);
         let files = get_or_create(api, plan, &key.secret, key.create, async { Ok(new) }).await?;
         entry(&key.secret, &files, &key.file)?;
     }
@@ -86,7 +96,7 @@ async fn issue_certificates(
     let work = tempfile::tempdir_in(state).map_err(Error::on(state))?;
     let ca = work.path().join("ca");
     let new = async {
-        tercet(&["cert", "init", &path_text(&ca)]).await?;
+        Issuer::init(&ca, AUTHORITY_DAYS)?;
         read_files(&ca, &AUTHORITY_FILES)
     };
     let signer = get_or_create(api, plan, &authority.secret, authority.create, new).await?;
@@ -102,14 +112,21 @@ async fn issue_certificates(
         {
             continue;
         }
-        let paths = [path_text(&directory), path_text(&ca)];
-        let mut command = vec!["cert", "issue", &paths[0], "--ca", &paths[1]];
-        command.extend(certificate.flags.iter().map(String::as_str));
-        tercet(&command).await?;
+
+        let subject = certificate.names.first().and_then(|first| CertName::parse(first));
+        let subject = subject
+            .ok_or_else(|| Error::Other(format!("the plan does not say whose {name} is")))?;
+        let request = CertificateRequest {
+            subject: &subject,
+            hosts: &certificate.names[1..],
+            days: CERTIFICATE_DAYS,
+        };
+        Issuer::open(&ca)?.issue(&directory, &request)?;
+
         // Fails if ca.crt and ca.key do not belong together. The nodes then keep what they have.
         CertReloader::open(&directory, None).map_err(Error::call(&authority.secret))?;
         let mut files = read_files(&directory, &CERTIFICATE_FILES)?;
-        files.insert(FLAGS_FILE.to_owned(), certificate.flags.join(" "));
+        files.insert(NAMES_FILE.to_owned(), certificate.names.join(" "));
         files.insert(SIGNER_FILE.to_owned(), public_key.clone());
         api.set(name, &plan.release, &files).await?;
         note(&format!("certificate {name} issued"));
@@ -129,7 +146,7 @@ fn is_current(
     directory: &Path,
 ) -> Result<bool, Error> {
     let has_same_authorities = stored.get(AUTHORITY_FILE) == signer.get(AUTHORITY_FILE);
-    if !has_same_authorities && !stored.contains_key(FLAGS_FILE) {
+    if !has_same_authorities && !stored.contains_key(NAMES_FILE) {
         return Err(Error::Other(format!(
             "the secret {} is from another certificate authority; set \
              existingSecrets.certificates=true to use it, or delete it",
@@ -139,7 +156,7 @@ fn is_current(
     write_files(directory, &wanted.secret, stored, &CERTIFICATE_FILES)?;
     let seconds_left = CertReloader::open(directory, None).map(|it| it.status().own_seconds_left);
     Ok(has_same_authorities
-        && stored.get(FLAGS_FILE) == Some(&wanted.flags.join(" "))
+        && stored.get(NAMES_FILE) == Some(&wanted.names.join(" "))
         && seconds_left.is_ok_and(|left| left > RENEW_CERTIFICATES_WITHIN.as_secs()))
 }
 

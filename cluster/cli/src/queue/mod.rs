@@ -2,7 +2,7 @@
 //! calls as any other program. Each queue is stored in one shard.
 
 mod attributes;
-pub(crate) mod inflows;
+mod inflows;
 mod inspect;
 mod messages;
 mod overrides;
@@ -169,7 +169,7 @@ pub(crate) enum QueueCommand {
         queue: String,
     },
     /// End a subscription, a dead-letter policy or a redrive that leads into your queue, also that of another
-    /// team. The messages that wait in a subscription are dropped.
+    /// team. It counts the messages that this would delete at the source, and asks.
     #[command(after_help = "Example: tercet queue cut orders events/orders")]
     Cut {
         /// Name of the queue.
@@ -202,11 +202,7 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
         QueueCommand::Inspect { queue } => inspect::inspect(&client, output, &queue).await?,
         QueueCommand::Inflows { queue } => inflows::list(options, &queue).await?,
         QueueCommand::Cut { queue, source, confirmation } => {
-            confirmation.confirm(&format!(
-                "End the flow from {source} into {queue}? A subscription loses its waiting messages. A queue deletes \
-                 what expires from now on; if its dead letters are stuck, its retention is raised to 15 days."
-            ))?;
-            inflows::cut(options, queue, source).await?;
+            inflows::cut(options, queue, source, confirmation).await?;
         }
         QueueCommand::Override(change) => overrides::change(&client, output, change).await?,
         QueueCommand::Pause { subject, duration } => {

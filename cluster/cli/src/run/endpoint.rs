@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use axum::http::Uri;
+use axum::http::{Method, Uri};
+use bytes::Bytes;
 use tercet_client::{Client, Credentials};
 use tercet_proto::credentials::is_loopback_address;
 use tercet_proto::sqs::GRPC_PORT_HEADER;
@@ -54,8 +55,9 @@ fn first_variable(names: [&str; 2]) -> Option<String> {
 async fn find_grpc_address(url: Uri, authorities: &[PathBuf]) -> Result<String, String> {
     let host = url.host().unwrap_or_default().to_owned();
     let target = HttpTarget::new(url, Vec::new(), authorities)?;
-    let response =
-        timeout(CALL_TIMEOUT, target.get()).await.map_err(|_| "it does not answer")??;
+    let response = timeout(CALL_TIMEOUT, target.send(Method::GET, Bytes::new()))
+        .await
+        .map_err(|_| "it does not answer")??;
 
     match response.headers().get(GRPC_PORT_HEADER).and_then(|port| port.to_str().ok()) {
         Some(port) => Ok(format!("{host}:{port}")),

@@ -62,7 +62,9 @@ impl Handler {
         match self {
             Self::Service { target, has_answered } => {
                 *has_answered = false;
-                let response = timeout(limit, target.post(event)).await.map_err(|_| timed_out())?;
+                let response = timeout(limit, target.send(axum::http::Method::POST, event))
+                    .await
+                    .map_err(|_| timed_out())?;
                 let response = response?;
                 *has_answered = true;
                 outcome_of(response)

@@ -11,6 +11,7 @@
 mod endpoint;
 mod event;
 mod handler;
+mod own_user;
 mod runtime;
 mod worker;
 

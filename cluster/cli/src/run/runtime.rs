@@ -28,6 +28,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::own_user::OwnUserListener;
 use crate::limits::{HANDLER_START_TIMEOUT, HANDLER_STOP_TIMEOUT, MAX_HANDLER_RESPONSE_BYTES};
 use crate::output::printable;
 use crate::units::millis;
@@ -67,7 +68,7 @@ impl Runtime {
         let address = listener.local_addr().map_err(|error| error.to_string())?;
         let (sender, calls) = mpsc::channel(1);
         let mut server = JoinSet::new();
-        server.spawn(axum::serve(listener, routes(sender)).into_future());
+        server.spawn(axum::serve(OwnUserListener(listener), routes(sender)).into_future());
         let (program, arguments) = function.command.split_first().ok_or("there is no command")?;
         let child = Command::new(program)
             .args(arguments)

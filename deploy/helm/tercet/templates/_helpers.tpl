@@ -45,6 +45,7 @@ present id, the ids that it replaces, its host, and all the names in its certifi
 {{ $value }}: {{ get $.Values.existingSecrets $value | default (printf "%s-%s" $.Release.Name $suffix) | quote }}
 {{- end }}
 operator: {{ .Release.Name }}-operator-tls
+operatorKey: {{ .Release.Name }}-operator-key
 appKey: {{ .Release.Name }}-app-key
 inventory: {{ .Release.Name }}-inventory
 {{- end }}

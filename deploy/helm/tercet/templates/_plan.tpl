@@ -6,6 +6,7 @@
 release: {{ quote .Release.Name }}
 inventory: {{ $secrets.inventory }}
 operator: {{ $secrets.operator }}
+operatorKey: {{ $secrets.operatorKey }}
 keys:
   {{- range list "clusterKey" "backupKey" (ternary "sessionKey" "" .Values.app.enabled) | compact }}
   {{- /* A backup can be read only with the old keys. */}}
@@ -18,15 +19,15 @@ authority:
   secret: {{ quote $secrets.authority }}
   create: {{ if $given.authority }}never{{ else }}once{{ end }}
   certificates:
-    - {secret: {{ $secrets.operator }}, flags: [--client=operator]}
+    - {secret: {{ $secrets.operator }}, names: [operator.client.tercet]}
     {{- range $kind, $server := $servers }}
     {{- range .nodes }}
     {{- range .replaces }}{{ $retired = append $retired (printf "%s-%d-tls" $server.name (int .)) }}{{ end }}
     - secret: {{ .name }}-tls
-      flags:
-        - --{{ eq $kind "queue" | ternary "node" "app" }}={{ .id }}
+      names:
+        - {{ .id }}.{{ $kind }}.node.tercet
         {{- range .names }}
-        - {{ print "--host=" . | quote }}
+        - {{ quote . }}
         {{- end }}
     {{- end }}
     {{- end }}

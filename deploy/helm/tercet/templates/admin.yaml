@@ -8,11 +8,11 @@ and Argo CD work like `helm install`. See docs/decisions/helm-chart.md.
 {{- $plan := include "tercet.plan" . | fromYaml }}
 {{- $addresses := list }}
 {{- range $plan.nodes }}{{ $addresses = append $addresses .address }}{{ end }}
-{{- $context := dict "servers" $addresses "certs" "/run/tercet/operator" }}
+{{- $context := dict "servers" $addresses "certs" "/run/tercet/operator" "key" "/run/tercet/operator/key" }}
 {{- $files := dict "plan.json" (toJson $plan) "contexts" (dict "current" .Release.Name "contexts" (dict .Release.Name $context) | toJson) }}
 {{- /* Another plan has another name. That restarts the pod, and it never sees a stale copy. */}}
 {{- $configMap := printf "%s-%s" $name (toJson $files | sha256sum | trunc 10) }}
-{{- $read := list $plan.operator }}
+{{- $read := list $plan.operator $plan.operatorKey }}
 {{- $written := list $plan.inventory }}
 {{- range $plan.keys }}{{ $read = append $read .secret }}{{ end }}
 {{- with $plan.keyPair }}{{ $written = append $written .secret }}{{ end }}

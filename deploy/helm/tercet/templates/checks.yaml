@@ -58,7 +58,7 @@
     {{- fail (printf "%s.serviceAccountName would let the nodes read all keys; use another account" $kind) }}
   {{- end }}
   {{- range $flag, $_ := .settings }}
-    {{- if has $flag (list "node" "zone" "member" "data" "grpc" "http" "tcp" "tls" "queue" "queue-key" "operator-key" "operator-certificates" "cluster-key") }}
+    {{- if has $flag (list "node" "zone" "member" "data" "grpc" "http" "tcp" "tls" "queue" "queue-key" "operator-key" "cluster-key") }}
       {{- fail (printf "%s.settings.%s is set by the chart; remove it" $kind $flag) }}
     {{- end }}
     {{- if or (hasPrefix "backup-" $flag) (has $flag (list "restore" "oidc-issuer")) }}

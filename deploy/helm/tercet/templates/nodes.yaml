@@ -11,7 +11,7 @@ a compromised pod cannot act as another node.
 {{- /* The queue nodes store the backups of both servers. The app's nodes read them only for a restore. */}}
 {{- $hasStore := or $backup.restore (and $isQueue $backup.target) }}
 {{- /* The secrets that all nodes of this server mount, by their directory in /etc/tercet. */}}
-{{- $shared := ternary (dict "cluster-key" $secrets.clusterKey) (dict "key" $secrets.appKey) $isQueue }}
+{{- $shared := ternary (dict "cluster-key" $secrets.clusterKey "operator-key" $secrets.operatorKey) (dict "key" $secrets.appKey) $isQueue }}
 {{- $_ := set $shared "backup-key" $secrets.backupKey }}
 {{- range $index, $issuer := ternary $.Values.oidc.issuers list $isQueue }}
   {{- with .caSecret }}{{ $_ = set $shared (printf "oidc-%d-ca" $index) . }}{{ end }}
@@ -61,20 +61,7 @@ spec:
       containers:
         - name: {{ $kind }}
           {{- include "tercet.image" $ | nindent 10 }}
-          {{- if $isQueue }}
-          command:
-            - /bin/sh
-            - -ec
-            # The node needs a key file that only it can read, so the secret is copied to memory.
-            - |
-              umask 077
-              rm -f /run/tercet/cluster.key
-              cat /etc/tercet/cluster-key/key > /run/tercet/cluster.key
-              exec tercet server "$@"
-            - sh
-          {{- else }}
-          command: [redpacket-app, server]
-          {{- end }}
+          command: [{{ ternary "tercet" "redpacket-app" $isQueue }}, server]
           # The settings are flags and no ConfigMap, so that they change together with the image.
           args:
             - --node={{ $node.id }}
@@ -90,15 +77,16 @@ spec:
             - --member={{ .id }}={{ .host }}:{{ $server.ports.grpc }}
             {{- end }}
             - --tls=/etc/tercet/tls
-            # Probes, SQS clients and the phones' proxy have no certificate.
+            # Only nodes and the operators of the payments have a certificate.
             - --tls-open=http
+            - --tls-open=grpc
             - --backup-key=/etc/tercet/backup-key/key
             {{- with $backup.restore }}
             - {{ print "--restore=" . | quote }}
             {{- end }}
             {{- if $isQueue }}
-            - --operator-certificates
-            - --cluster-key=/run/tercet/cluster.key
+            - --operator-key=/etc/tercet/operator-key/key
+            - --cluster-key=/etc/tercet/cluster-key/key
             {{- with $backup.target }}
             - {{ print "--backup-target=" . | quote }}
             - --backup-interval={{ $backup.interval }}

@@ -218,8 +218,6 @@ pub struct RedriveBatch {
     pub to: u64,
     /// The messages that match, in the order of positions.
     pub candidates: Vec<RedriveCandidate>,
-    /// Whether the scan has ended at a message that the creator of the job may no longer move.
-    pub is_suspended: bool,
 }
 
 /// A message that matches the filter of a redrive.
@@ -232,12 +230,6 @@ pub struct RedriveCandidate {
 }
 
 impl DueWork {
-    /// Says that the subscription with this queue is suspended.
-    #[must_use]
-    pub const fn suspension(queue: QueueId) -> Self {
-        Self::Block { queue, reason: BlockedReason::RightEnded, is_forward: true }
-    }
-
     /// Whether a list is longer than any that a leader proposes.
     pub(crate) const fn is_too_large(&self) -> bool {
         match self {

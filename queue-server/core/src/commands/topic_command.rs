@@ -146,6 +146,16 @@ pub enum TopicCommand {
         /// Its queue.
         queue: QueueId,
     },
+    /// Pauses or resumes a subscription or a dead-letter policy; see [`crate::Flow`]. Reply: `Done`.
+    ///
+    /// Refuses: `QueueMissing` if there is no such flow, `QueueMigrating`.
+    #[bilrost(tag(30), message)]
+    PauseFlow {
+        /// The queue in which its messages wait.
+        queue: QueueId,
+        /// False resumes it.
+        is_paused: bool,
+    },
 }
 
 tercet_machine::tagged_enum!(TopicCommand::Delete { name });

@@ -39,8 +39,6 @@ pub enum BlockedReason {
     QueueMissing = 1,
     /// The queue is full.
     QueueFull = 2,
-    /// The key pair or role that made the flow may no longer use it.
-    RightEnded = 3,
     /// A quota of the queue allows no more now.
     OverQuota = 4,
 }
@@ -75,10 +73,6 @@ impl core::fmt::Display for BlockedReason {
         f.write_str(match self {
             Self::QueueMissing => "the queue does not exist",
             Self::QueueFull => "the queue is full",
-            Self::RightEnded => {
-                "suspended, because the key pair or role that set this up has lost its permission; \
-                 grant that again, or see: tercet key hand-over --help"
-            }
             Self::OverQuota => "the queue's quota allows no more now",
         })
     }

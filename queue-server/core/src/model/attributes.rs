@@ -23,6 +23,7 @@ use crate::limits::{
 use crate::model::address::{QueueAddress, check_shard};
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::controls::{Backoff, Rate, TenantLimits};
+use crate::model::flow::Creator;
 use crate::model::metadata::Metadata;
 use crate::model::overrides::{Control, Override};
 use crate::model::refusal::Refusal;
@@ -146,9 +147,11 @@ attributes! {
     /// Whether nothing is delivered.
     is_paused: bool = false;
     /// Who has set the dead-letter policy; see [`crate::Flow::creator`].
-    dead_letter_creator: String = String::new();
+    dead_letter_creator: Creator = Creator::default();
     /// Whether messages are deleted at the end of the retention although there is a dead-letter queue.
     drop_expired: bool = false;
+    /// See [`crate::Flow::is_paused`].
+    is_flow_paused: bool = false;
 }
 
 /// When undecided half messages are checked with their producers.
@@ -346,6 +349,11 @@ impl Attributes {
     #[must_use]
     pub const fn expires_to_dead_letters(&self) -> bool {
         self.dead_letter.is_some() && !self.drop_expired
+    }
+
+    /// The name of the dead-letter queue.
+    pub(crate) fn dead_letter_queue(&self) -> Option<&str> {
+        self.dead_letter.as_ref().map(|policy| policy.queue.as_str())
     }
 
     /// Whether these attributes delete an old message that `other` would keep.

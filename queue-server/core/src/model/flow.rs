@@ -1,11 +1,36 @@
-//! Flows: the ways on which messages enter a queue, or leave for a URL, without a call of their own. Each
-//! remembers who made it, so that it ends with the maker's right.
+//! Flows: the ways on which messages enter a queue, or leave for a URL, without a call of their own.
+//!
+//! Permissions are checked when a flow is made or changed. It outlives its creator, and only a person pauses it.
+
+use core::fmt;
+
+/// Who has made a flow, a key pair or a role.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct Creator {
+    /// The id of the key pair or role. Empty if the server needs no credentials.
+    pub credential: String,
+    /// The name of that key pair, or who had assumed that role. May be empty.
+    pub person: String,
+}
+
+impl fmt::Display for Creator {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.person.is_empty() {
+            write!(f, "{} as ", self.person)?;
+        }
+        f.write_str(&self.credential)
+    }
+}
 
 /// A subscription, or the dead-letter policy of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flow<'a> {
-    /// The key pair or role that made it. Empty for the operator, whose right never ends.
-    pub creator: &'a str,
+    /// Who has chosen its endpoint, or the target of the policy.
+    pub creator: &'a Creator,
+    /// Whether its messages wait until a person resumes it.
+    pub is_paused: bool,
+    /// The name under which quotas have counted its waiting messages, if they count them at all.
+    pub counted_as: &'a str,
     /// The topic of a subscription, or else the queue.
     pub source: &'a str,
     /// The name of the subscription, if it is one.

@@ -20,6 +20,7 @@ use crate::limits::{
 };
 use crate::model::address::{BlockedReason, QueueAddress, check_shard};
 use crate::model::attributes::DeadLetterCount;
+use crate::model::flow::Creator;
 use crate::model::ids::DeliveryNumber;
 use crate::model::message::{Header, headers_fit};
 use crate::model::refusal::Refusal;
@@ -47,8 +48,8 @@ pub struct RedriveOptions {
     /// messages stay.
     #[bilrost(encoding(packed))]
     pub allowed_origins: Option<Vec<String>>,
-    /// The key pair or role that started it; see [`crate::Flow::creator`].
-    pub creator: String,
+    /// Who has started it.
+    pub creator: Creator,
     /// Delete the messages that match, instead of moving them. `to` must be `None`.
     pub deletes: bool,
 }
@@ -216,12 +217,6 @@ impl RedriveJob {
     /// When the next step is due. Returns `None` if the job has ended.
     pub(crate) fn due(&self) -> Option<TimestampMs> {
         (self.state == RedriveState::Running).then_some(self.next_step_at)
-    }
-
-    /// Whether it waits for a permission of its creator.
-    #[must_use]
-    pub fn is_suspended(&self) -> bool {
-        self.state == RedriveState::Running && self.blocked == Some(BlockedReason::RightEnded)
     }
 
     /// Fails the job if a target is missing and the options forbid waiting for it.

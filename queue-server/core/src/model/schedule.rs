@@ -4,6 +4,7 @@ use bytes::Bytes;
 use tercet_machine::{Tagged, TimestampMs};
 
 use crate::limits::{MAX_SCHEDULE_BYTES, SCHEDULE_OVERHEAD_BYTES};
+use crate::model::flow::Creator;
 use crate::model::message_attributes::{MessageAttribute, plain_len, split_stored};
 use crate::model::names::{is_fifo, is_queue_name};
 use crate::model::refusal::Refusal;
@@ -39,8 +40,8 @@ pub struct Schedule {
     pub is_paused: bool,
     /// See [`crate::NewMessage::sealed_size`].
     pub sealed_size: Option<u32>,
-    /// See [`crate::Flow::creator`].
-    pub creator: String,
+    /// Who has put it last.
+    pub creator: Creator,
 }
 
 impl Tagged for Schedule {}

@@ -13,7 +13,7 @@ use crate::limits::{
 use crate::model::address::{BlockedReason, QueueAddress, check_shard};
 use crate::model::attributes::{Attributes, DeadLetterCount, DeadLetterPolicy};
 use crate::model::filter::policy::FilterScope;
-use crate::model::flow::Flow;
+use crate::model::flow::Creator;
 use crate::model::ids::TopicId;
 use crate::model::metadata::Metadata;
 use crate::model::names::is_fifo;
@@ -110,8 +110,13 @@ pub struct SubscriptionAttributes {
     pub state: SubscriptionState,
     /// The whole URL of its endpoint, which may contain a password or a token.
     pub sealed_url: EncryptedSecret,
-    /// See [`Flow::creator`].
-    pub creator: String,
+    /// See [`crate::Flow::creator`].
+    pub creator: Creator,
+    /// Set for a *guest*, a subscriber who does not manage the topic: a name or pattern within the guest's team.
+    /// It is empty if the guest has none.
+    pub guest_team: Option<String>,
+    /// Who has last changed its dead-letter queue. Empty if nobody has.
+    pub changed_by: Creator,
 }
 
 /// Changes to the attributes of a subscription. A field that is `None` leaves its attribute
@@ -145,7 +150,12 @@ pub struct SubscriptionChanges {
     /// See [`SubscriptionAttributes::sealed_url`].
     pub sealed_url: Option<EncryptedSecret>,
     /// See [`SubscriptionAttributes::creator`].
-    pub creator: Option<String>,
+    pub creator: Option<Creator>,
+    /// See [`SubscriptionAttributes::guest_team`].
+    #[bilrost(encoding(tercet_machine::Nested))]
+    pub guest_team: Option<Option<String>>,
+    /// See [`SubscriptionAttributes::changed_by`].
+    pub changed_by: Option<Creator>,
 }
 
 /// The failed deliveries of a subscription since the last successful one.
@@ -201,7 +211,9 @@ impl SubscriptionAttributes {
             metadata: Metadata::default(),
             state: SubscriptionState::default(),
             sealed_url: EncryptedSecret::default(),
-            creator: String::new(),
+            creator: Creator::default(),
+            guest_team: None,
+            changed_by: Creator::default(),
         }
     }
 
@@ -221,23 +233,17 @@ impl SubscriptionAttributes {
             state: changes.state.unwrap_or(self.state),
             sealed_url: changes.sealed_url.unwrap_or_else(|| self.sealed_url.clone()),
             creator: changes.creator.unwrap_or_else(|| self.creator.clone()),
+            guest_team: changes.guest_team.unwrap_or_else(|| self.guest_team.clone()),
+            changed_by: changes.changed_by.unwrap_or_else(|| self.changed_by.clone()),
         }
     }
 
-    /// The flow of a subscription with these attributes.
+    /// The name whose team and quotas pay for this subscription of `topic`.
     #[must_use]
-    pub fn flow<'a>(&'a self, topic: &'a str, name: &'a str) -> Flow<'a> {
-        let endpoint = match &self.endpoint {
-            SubscriptionEndpoint::Queue(address) => Some(address.queue.as_str()),
-            SubscriptionEndpoint::Http { .. } => None,
-        };
-        let dead_letters = self.dead_letter.as_ref().map(|address| address.queue.as_str());
-        Flow {
-            creator: &self.creator,
-            source: topic,
-            subscription: Some(name),
-            endpoint,
-            dead_letters,
+    pub fn subscriber<'a>(&'a self, topic: &'a str) -> &'a str {
+        match &self.endpoint {
+            SubscriptionEndpoint::Queue(address) => &address.queue,
+            SubscriptionEndpoint::Http { .. } => self.guest_team.as_deref().unwrap_or(topic),
         }
     }
 
@@ -365,7 +371,8 @@ impl SubscriptionEndpoint {
     }
 
     /// Whether both are the same queue, in whatever shard, or the same URL.
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
+    #[must_use]
+    pub fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Queue(own), Self::Queue(other)) => own.queue == other.queue,
             _ => self == other,

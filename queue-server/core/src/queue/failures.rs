@@ -15,6 +15,10 @@ impl Queue {
     /// Otherwise it is the enqueue time of the oldest message, which is in the past: forwarding is
     /// due at once.
     pub(crate) fn next_forward(&self) -> Option<TimestampMs> {
+        if self.is_paused_subscription() {
+            return None;
+        }
+
         let failure = self.counters.failing;
         let can_forward =
             self.kind == QueueKind::Forwarded && self.has_transit_capacity(failure.is_some());
@@ -80,6 +84,10 @@ impl Queue {
 
     /// When the subscription of this queue is deleted.
     pub(crate) fn subscription_end(&self) -> Option<TimestampMs> {
+        if self.is_paused_subscription() && self.count() > 0 {
+            return None;
+        }
+
         match self.end? {
             SubscriptionEnd::At(time) => Some(time),
             SubscriptionEnd::WhenDrained if self.count() == 0 => Some(TimestampMs(0)),

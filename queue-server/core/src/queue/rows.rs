@@ -60,9 +60,8 @@ pub(crate) struct QueueCounters {
     /// The time was set back to this, and the queue has not been empty since. So its messages may
     /// have times in the future.
     pub(crate) set_back_to: Option<TimestampMs>,
-    /// For the queue of a subscription: the end of its last suspension. While that lasts, the leader keeps
-    /// moving this time ahead.
-    pub(crate) suspended_until: TimestampMs,
+    /// For the queue of a subscription: the end of its last pause.
+    pub(crate) resumed_at: TimestampMs,
     /// When a message last expired, or was given up by a subscription.
     pub(crate) last_expiry: TimestampMs,
     /// The messages that had expired until then, since the last gap of `RECENT_EXPIRY_MS`.
@@ -83,7 +82,7 @@ impl Default for QueueCounters {
             totals: QueueTotals::default(),
             held_before: TimestampMs(0),
             set_back_to: None,
-            suspended_until: TimestampMs(0),
+            resumed_at: TimestampMs(0),
             last_expiry: TimestampMs(0),
             recently_expired: 0,
             has_expired_arrivals: false,

@@ -2,7 +2,6 @@
 
 use tercet_machine::{Layout as _, Rows, TimestampMs};
 
-use crate::limits::{MAX_FORWARD_RETRY_MS, MAX_SUSPENSION_MS};
 use crate::model::delay::SetBack;
 use crate::model::departure::Departure;
 use crate::model::event::{EventKind, NewEvent};
@@ -24,25 +23,19 @@ const NEVER: TimestampMs = TimestampMs(u64::MAX / 4);
 impl Queue {
     /// When a message that is there since `since` reaches an age. A held one never does.
     ///
-    /// In a suspended subscription, the age counts from the end of the suspension. That keeps a message for at
-    /// most [`MAX_SUSPENSION_MS`] after `since`.
+    /// In a subscription that was paused, or a queue whose paused policy was removed, the age counts from then.
     ///
     /// Invariant: an older message never reaches an age later than a newer one.
     pub(crate) fn time_of_age(&self, since: TimestampMs, age_ms: u64) -> TimestampMs {
-        if since < self.counters.held_before {
+        if since < self.counters.held_before || self.is_paused_subscription() {
             return NEVER;
         }
-        let after_suspension = self.counters.suspended_until.plus(age_ms);
-        since.plus(age_ms).max(after_suspension.min(since.plus(MAX_SUSPENSION_MS)))
+        since.max(self.counters.resumed_at).plus(age_ms)
     }
 
-    /// Records that the leader has found the flow out of this queue suspended. A queue with a name keeps the
-    /// retention that its owner has chosen.
-    pub(crate) fn record_suspension(&mut self, now: TimestampMs) {
-        if self.kind != QueueKind::Named {
-            // The leader looks again at the next attempt.
-            self.counters.suspended_until = now.plus(MAX_FORWARD_RETRY_MS);
-        }
+    /// Whether this is the queue of a subscription that keeps all its messages until it is resumed.
+    pub(crate) fn is_paused_subscription(&self) -> bool {
+        self.definition.attributes.is_flow_paused && self.kind != QueueKind::Named
     }
 
     /// When the retention of a message ends.
@@ -151,7 +144,7 @@ impl Queue {
         let has_messages = self.count() > 0;
         let counters = &mut self.counters;
         counters.dead_letter_retry_at = counters.dead_letter_retry_at.min(now);
-        counters.suspended_until = counters.suspended_until.min(now);
+        counters.resumed_at = counters.resumed_at.min(now);
         counters.last_expiry = counters.last_expiry.min(now);
         if let Some(failure) = &mut counters.failing {
             failure.since = failure.since.min(now);

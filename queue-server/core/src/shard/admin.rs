@@ -89,7 +89,14 @@ impl QueueMachine {
             return Err(Refusal::OverrideDropsMessages);
         }
 
-        let attributes = definition.attributes.changed(changes).relative_to(context.shard);
+        let mut attributes = definition.attributes.changed(changes).relative_to(context.shard);
+        // A policy with another target is another flow.
+        if attributes.dead_letter_queue() == definition.attributes.dead_letter_queue() {
+            attributes.dead_letter_creator.clone_from(&definition.attributes.dead_letter_creator);
+        } else {
+            attributes.is_flow_paused = false;
+        }
+
         attributes.check()?;
         if sets_dead_letter_policy {
             self.check_dead_letter_queue(name, &attributes)?;
@@ -116,6 +123,10 @@ impl QueueMachine {
         self.change_queue(id, |queue| {
             if attributes.rewind_s == 0 {
                 queue.retained.drop_all();
+            }
+            // The messages that a paused policy has kept may be past their retention.
+            if queue.definition.attributes.is_flow_paused && attributes.dead_letter.is_none() {
+                queue.counters.resumed_at = context.now;
             }
             let has_same_limits = attributes.has_same_limits(&queue.definition.attributes);
             queue.definition.attributes = attributes;

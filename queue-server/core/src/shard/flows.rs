@@ -1,7 +1,12 @@
-//! Finds the flows of a shard; see [`Flow`].
+//! Finds the flows of a shard, and pauses them; see [`Flow`].
+
+use tercet_machine::{Rows, TimestampMs};
 
 use crate::model::flow::Flow;
 use crate::model::ids::QueueId;
+use crate::model::queue_kind::QueueKind;
+use crate::model::refusal::Refusal;
+use crate::model::reply::Reply;
 use crate::shard::state::QueueMachine;
 
 impl QueueMachine {
@@ -9,17 +14,62 @@ impl QueueMachine {
     #[must_use]
     pub fn flow_of(&self, id: QueueId) -> Option<Flow<'_>> {
         let queue = self.live_queue(id)?;
-        if let Some(subscription) = self.topics.subscriptions.get(&id) {
-            return Some(subscription.attributes.flow(queue.topic_name(), &subscription.name));
-        }
         let attributes = &queue.definition.attributes;
-        Some(Flow {
+        let source = queue.topic_name();
+        let of_queue = Flow {
             creator: &attributes.dead_letter_creator,
-            source: &queue.definition.name,
+            is_paused: attributes.is_flow_paused,
+            counted_as: source,
+            source,
             subscription: None,
             endpoint: None,
-            dead_letters: Some(&attributes.dead_letter.as_ref()?.queue),
+            dead_letters: attributes.dead_letter_queue(),
+        };
+
+        let Some(subscription) = self.topics.subscriptions.get(&id) else {
+            return of_queue.dead_letters.map(|_| of_queue);
+        };
+        let endpoint = self.endpoint_queue(id).map(|address| address.queue.as_str());
+        Some(Flow {
+            creator: &subscription.attributes.creator,
+            counted_as: match endpoint {
+                Some(_) => source,
+                None => subscription.attributes.subscriber(source),
+            },
+            subscription: Some(&subscription.name),
+            endpoint,
+            ..of_queue
         })
+    }
+
+    /// For the refusals, see [`crate::TopicCommand::PauseFlow`].
+    pub(crate) fn pause_flow(
+        &mut self,
+        now: TimestampMs,
+        id: QueueId,
+        is_paused: bool,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        if self.flow_of(id).ok_or(Refusal::QueueMissing)?.is_paused == is_paused {
+            return Ok(Reply::Done);
+        }
+        if self.is_migrating_away(id) {
+            return Err(Refusal::QueueMigrating);
+        }
+
+        self.change_queue(id, |queue| {
+            let mut attributes = queue.definition.attributes.clone();
+            attributes.is_flow_paused = is_paused;
+            queue.redefine(now, attributes, rows);
+
+            queue.unblock_dead_letters();
+            queue.counters.failing = None;
+            // A queue with a name keeps the retention that its owner has chosen.
+            if queue.kind != QueueKind::Named {
+                queue.counters.resumed_at = now;
+            }
+        });
+        Ok(Reply::Done)
     }
 
     /// All flows, each with the queue in which its messages wait.

@@ -53,10 +53,10 @@ impl MessageVolume {
 }
 
 impl Command {
-    /// The messages that a send or a publish brings, and the bytes of all their copies. Returns
-    /// `None` for other commands.
+    /// The messages that a send or a publish brings, and the bytes of their copies for the subscriptions
+    /// that are counted. Returns `None` for other commands.
     #[must_use]
-    pub fn volume(&self) -> Option<MessageVolume> {
+    pub fn volume(&self, is_counted: &dyn Fn(QueueId) -> bool) -> Option<MessageVolume> {
         let sum = |sizes: &mut dyn Iterator<Item = usize>| {
             sizes.fold(MessageVolume::default(), MessageVolume::plus_message)
         };
@@ -64,20 +64,21 @@ impl Command {
             Self::Send { messages, .. } | Self::SendWithKey { messages, .. } => {
                 Some(sum(&mut messages.iter().map(NewMessage::size)))
             }
-            Self::Merged { commands } => {
-                commands.iter().filter_map(Self::volume).reduce(|sum, next| MessageVolume {
+            Self::Merged { commands } => commands
+                .iter()
+                .filter_map(|it| it.volume(is_counted))
+                .reduce(|sum, next| MessageVolume {
                     count: sum.count.saturating_add(next.count),
                     bytes: sum.bytes.saturating_add(next.bytes),
-                })
-            }
+                }),
             Self::RunSchedule { run, .. } => {
                 Some(MessageVolume::default().plus_message(run.message.size()))
             }
             Self::Topic(TopicCommand::Publish { messages, options, .. }) => {
                 let copies = messages.iter().zip(&options.matches.recipients);
-                let copies =
-                    sum(&mut copies
-                        .flat_map(|(message, to)| repeat_n(message.size(), to.queues.len())));
+                let copies = sum(&mut copies.flat_map(|(message, to)| {
+                    repeat_n(message.size(), to.queues.iter().filter(|it| is_counted(**it)).count())
+                }));
                 // A larger publish is refused, and stores nothing.
                 let bytes = copies.bytes.min(MAX_PUBLISH_BYTES as u64);
                 Some(MessageVolume { count: messages.len() as u64, bytes })
@@ -124,6 +125,7 @@ impl QueueMachine {
             | Command::Topic(
                 TopicCommand::Redrive { queue, .. }
                 | TopicCommand::StopRedrive { queue, .. }
+                | TopicCommand::PauseFlow { queue, .. }
                 | TopicCommand::DropSubscription { queue },
             ) => queue_name(queue),
             Command::Topic(TopicCommand::Publish { topic, .. }) => {
@@ -132,6 +134,34 @@ impl QueueMachine {
             Command::Merged { commands } => self.subject_of(commands.first()?),
             Command::Tick { .. } => None,
         }
+    }
+
+    /// The name whose team pays for a command. That is its subject, but a subscriber pays for its subscription.
+    #[must_use]
+    pub fn payer_of<'a>(&'a self, command: &'a Command) -> Option<&'a str> {
+        let subscriber = match command {
+            Command::Topic(TopicCommand::Subscribe { topic, attributes, .. }) => {
+                Some(attributes.subscriber(topic))
+            }
+            Command::Topic(TopicCommand::SetSubscription { topic, name, .. }) => {
+                self.subscriber_of(self.subscription_queue(self.topic_id(topic)?, name)?)
+            }
+            Command::Receive { queue, .. } => self.subscriber_of(*queue),
+            _ => None,
+        };
+        subscriber.or_else(|| self.subject_of(command))
+    }
+
+    /// See [`crate::SubscriptionAttributes::subscriber`]. Returns `None` unless the queue is a subscription's.
+    #[must_use]
+    pub fn subscriber_of(&self, queue: QueueId) -> Option<&str> {
+        let attributes = self.subscription_attributes(queue)?;
+        Some(attributes.subscriber(self.queues.get(&queue)?.topic_name()))
+    }
+
+    fn is_of_team(&self, team: &str, queue: &Queue) -> bool {
+        let payer = self.subscriber_of(queue.id).unwrap_or(&queue.definition.name);
+        !queue.definition.is_deleted && matches_pattern(team, payer)
     }
 
     /// An estimate of the time that `apply` takes for a command. The unit is a message without a lane,
@@ -250,7 +280,7 @@ impl QueueMachine {
             TopicCommand::Subscribe { attributes, .. } => {
                 // Removed subscriptions count until they end.
                 let queues = self.topics.subscriptions.keys().filter_map(|id| self.queues.get(id));
-                let own = || queues.filter(|queue| is_of_team(team, queue)).count() as u64;
+                let own = || queues.filter(|queue| self.is_of_team(team, queue)).count() as u64;
                 let used = self.topics.subscriptions.len();
                 Refusal::TooManySubscriptions.unless(fits(1, own, used, MAX_SUBSCRIPTIONS))?;
                 (0, attributes.metadata_bytes())
@@ -287,7 +317,7 @@ impl QueueMachine {
 
     fn check_metadata_share(&self, team: &str, added: usize) -> Result<(), Refusal> {
         let bytes = |queue: &Queue| self.metadata_bytes(queue);
-        let queues = self.queues.values().filter(|queue| is_of_team(team, queue));
+        let queues = self.queues.values().filter(|queue| self.is_of_team(team, queue));
         let own = || queues.map(bytes).sum::<usize>() as u64;
         let used: usize = if added == 0 { 0 } else { self.queues.values().map(bytes).sum() };
         Refusal::TooMuchMetadata.unless(fits(added as u64, own, used, MAX_METADATA_BYTES))
@@ -297,32 +327,38 @@ impl QueueMachine {
         matching(&self.topics.names, pattern).filter_map(|id| self.topics.by_id.get(id))
     }
 
-    /// The queues that match a pattern, with those of the subscriptions of matching topics.
+    /// The queues that match a pattern, with those of the subscriptions of matching subscribers.
     fn queues_of<'a>(&'a self, pattern: &'a str) -> impl Iterator<Item = &'a Queue> {
-        let of_topics = self.topics_of(pattern).flat_map(|topic| topic.subscriptions.values());
-        matching(&self.names, pattern).chain(of_topics).filter_map(|id| self.queues.get(id))
+        let named = matching(&self.names, pattern).filter_map(|id| self.queues.get(id));
+        let subscriptions = self.topics.subscriptions.keys().filter_map(|id| self.queues.get(id));
+        named.chain(subscriptions.filter(move |queue| self.is_of_team(pattern, queue)))
     }
 
-    /// The counters of each queue that a quota with this pattern counts.
+    /// The counters of each queue with a name that matches a pattern.
     #[must_use]
     pub fn stored_messages(&self, pattern: &str) -> Vec<(QueueId, StoredMessages)> {
-        let stored = |queue: &Queue| {
-            let totals = &queue.counters.totals;
-            let count = totals.sent.saturating_add(totals.arrived);
-            let bytes =
-                count.saturating_mul(MESSAGE_OVERHEAD_BYTES).saturating_add(totals.sent_bytes);
-            let added = MessageVolume { count, bytes };
-            (
-                queue.id,
-                StoredMessages { count: queue.count().saturating_add(queue.retained.len()), added },
-            )
-        };
-        self.queues_of(pattern).map(stored).collect()
+        let queues = matching(&self.names, pattern).filter_map(|id| self.queues.get(id));
+        queues.map(|queue| (queue.id, queue.stored_messages())).collect()
+    }
+
+    /// The counters of the queue of each subscription, also of those that were removed.
+    pub fn stored_copies(&self) -> impl Iterator<Item = (QueueId, StoredMessages)> {
+        let queues = self.topics.subscriptions.keys().filter_map(|id| self.queues.get(id));
+        queues.map(|queue| (queue.id, queue.stored_messages()))
     }
 }
 
-fn is_of_team(team: &str, queue: &Queue) -> bool {
-    !queue.definition.is_deleted && matches_pattern(team, &queue.definition.name)
+impl Queue {
+    fn stored_messages(&self) -> StoredMessages {
+        let totals = &self.counters.totals;
+        let count = totals.sent.saturating_add(totals.arrived);
+        let bytes = count.saturating_mul(MESSAGE_OVERHEAD_BYTES).saturating_add(totals.sent_bytes);
+
+        StoredMessages {
+            count: self.count().saturating_add(self.retained.len()),
+            added: MessageVolume { count, bytes },
+        }
+    }
 }
 
 /// The values of the names that match a pattern.

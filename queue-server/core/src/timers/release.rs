@@ -26,11 +26,18 @@ impl QueueMachine {
     ) -> Result<Vec<String>, StoreFailure> {
         let mut lines = Vec::new();
         for queue in self.queues.keys().filter_map(|id| self.live_queue(*id)) {
+            if queue.is_paused_subscription() {
+                continue;
+            }
+
             let name = match self.topics.subscriptions.get(&queue.id) {
                 Some(it) => format!("subscription `{}` of topic `{}`", it.name, queue.topic_name()),
                 None => format!("queue `{}`", queue.definition.name),
             };
             let (age_ms, fate) = match queue.dead_letter_age_ms() {
+                Some(age_ms) if queue.definition.attributes.is_flow_paused => {
+                    (age_ms, "be due for its dead-letter policy, which is paused")
+                }
                 Some(age_ms) => (age_ms, "become dead letters"),
                 None => (queue.definition.attributes.retention_ms(), "expire"),
             };

@@ -210,9 +210,6 @@ impl QueueMachine {
 impl Queue {
     /// Records why the leader lets no copies, or no dead letters, leave.
     fn block(&mut self, reason: BlockedReason, is_forward: bool, now: TimestampMs) -> WorkOutcome {
-        if reason == BlockedReason::RightEnded {
-            self.record_suspension(now);
-        }
         if is_forward {
             self.record_forward_failure(now, reason);
         } else {

@@ -53,10 +53,10 @@ impl QueueMachine {
         policy: &dyn TickPolicy,
     ) -> Result<Option<Command>, StoreFailure> {
         let mut finder = WorkFinder::new(self, rows, now, policy);
-        let due = finder
-            .due_queues()
-            .into_iter()
-            .filter_map(|(id, due)| Some((id, team_of(self.queues.get(&id)?.topic_name()), due)));
+        let due = finder.due_queues().into_iter().filter_map(|(id, due)| {
+            let payer = self.subscriber_of(id).unwrap_or(self.queues.get(&id)?.topic_name());
+            Some((id, team_of(payer), due))
+        });
         for ((team, queues), teams_left) in with_number_left(turns.begin_round(due)) {
             let end_of_team = finder.spent.saturating_add(finder.share(tick_budget(), teams_left));
             for (queue, queues_left) in with_number_left(queues) {
@@ -165,8 +165,7 @@ impl<'a> WorkFinder<'a> {
         Ok(self.spent > before)
     }
 
-    /// Puts a `Block` before the first of a queue's items whose message may not enter its target, or
-    /// would expire because its subscription is suspended.
+    /// Puts a `Block` before the first of a queue's items whose message does not fit the quota of its target.
     fn block_unless_admitted(
         &self,
         queue: QueueId,
@@ -176,14 +175,6 @@ impl<'a> WorkFinder<'a> {
         let Some(flow) = self.machine.flow_of(queue).filter(|_| !items.is_empty()) else {
             return Ok(());
         };
-        let may_expire = kind == WorkKind::Expire
-            || (matches!(kind, WorkKind::Leases | WorkKind::Wake) && flow.dead_letters.is_none());
-        if may_expire {
-            if flow.subscription.is_some() && !self.policy.is_permitted(&flow) {
-                items.insert(0, DueWork::suspension(queue));
-            }
-            return Ok(());
-        }
         let is_forward = kind == WorkKind::Forwards;
         let target = match kind {
             WorkKind::Forwards => flow.endpoint,
@@ -194,16 +185,14 @@ impl<'a> WorkFinder<'a> {
             _ => None,
         };
         let Some(target) = target else { return Ok(()) };
-        let refused = if !self.policy.is_permitted(&flow) {
-            Some((0, BlockedReason::RightEnded))
-        } else if self.policy.is_metered(flow.source, target) {
-            let first = self.first_over_quota(queue, flow.source, target, items)?;
-            first.map(|index| (index, BlockedReason::OverQuota))
-        } else {
-            None
-        };
-        if let Some((index, reason)) = refused {
-            items.insert(index, DueWork::Block { queue, reason, is_forward });
+
+        if self.policy.is_metered(flow.counted_as, target)
+            && let Some(index) = self.first_over_quota(queue, flow.counted_as, target, items)?
+        {
+            items.insert(
+                index,
+                DueWork::Block { queue, reason: BlockedReason::OverQuota, is_forward },
+            );
         }
         Ok(())
     }

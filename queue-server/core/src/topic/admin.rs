@@ -44,6 +44,9 @@ impl QueueMachine {
             TopicCommand::Redrive { queue, options } => {
                 self.start_redrive(context, queue, options, rows)
             }
+            TopicCommand::PauseFlow { queue, is_paused } => {
+                self.pause_flow(context.now, queue, is_paused, rows)
+            }
             TopicCommand::DropSubscription { queue } => {
                 self.drop_subscription(context.now, queue, rows)
             }

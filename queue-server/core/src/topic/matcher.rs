@@ -31,6 +31,7 @@ struct SubscriptionFilter {
     keys: Vec<String>,
     scope: FilterScope,
     policy: String,
+    is_of_guest: bool,
 }
 
 /// The compiled filters of one revision of a topic.
@@ -45,6 +46,7 @@ struct CompiledFilter {
     queue: QueueId,
     protocol: &'static str,
     filter: Filter,
+    is_of_guest: bool,
 }
 
 impl QueueMachine {
@@ -68,6 +70,7 @@ impl QueueMachine {
                 keys: attributes.filters.clone(),
                 scope: attributes.filter_scope,
                 policy: attributes.filter_policy.clone(),
+                is_of_guest: attributes.guest_team.is_some(),
             })
         });
         Some(TopicFilters {
@@ -91,7 +94,12 @@ impl TopicFilters {
         let compiled = self.subscriptions.into_iter().filter_map(|it| {
             let policy = it.scope.compile(&it.policy).ok()?;
             let filter = Filter::All(vec![self.kind.compile(&it.keys), policy]);
-            Some(CompiledFilter { queue: it.queue, protocol: it.protocol, filter })
+            Some(CompiledFilter {
+                queue: it.queue,
+                protocol: it.protocol,
+                filter,
+                is_of_guest: it.is_of_guest,
+            })
         });
         TopicMatcher { revision: self.revision, subscriptions: compiled.collect() }
     }
@@ -109,25 +117,56 @@ impl TopicMatcher {
     #[must_use]
     pub fn find_matches(&self, messages: &[Publication], max_steps: usize) -> Matches {
         let budget = FilterBudget::new(max_steps);
+        self.find_within(messages, &budget, &budget)
+    }
+
+    /// As [`Self::find_matches`], but counts no steps of guests, so that they cannot make a publish fail. Their
+    /// filters are limited when they subscribe; see [`crate::limits::MAX_GUEST_COMPARISONS`].
+    #[must_use]
+    pub fn find_matches_with_own_steps(
+        &self,
+        messages: &[Publication],
+        max_steps: usize,
+    ) -> Matches {
+        self.find_within(messages, &FilterBudget::new(max_steps), &FilterBudget::new(usize::MAX))
+    }
+
+    /// Whether a guest has a filter.
+    #[must_use]
+    pub fn has_guests(&self) -> bool {
+        self.subscriptions.iter().any(|it| it.is_of_guest && it.filter.comparisons() > 0)
+    }
+
+    fn find_within(
+        &self,
+        messages: &[Publication],
+        budget: &FilterBudget,
+        of_guests: &FilterBudget,
+    ) -> Matches {
         let mut recipients: Vec<_> =
-            messages.iter().map(|it| self.recipients(it, &budget)).collect();
+            messages.iter().map(|it| self.recipients(it, budget, of_guests)).collect();
         if budget.is_exceeded() {
             recipients.clear();
         }
         Matches { revision: self.revision, recipients, is_too_costly: budget.is_exceeded() }
     }
 
-    fn recipients(&self, message: &Publication, budget: &FilterBudget) -> Recipients {
+    fn recipients(
+        &self,
+        message: &Publication,
+        budget: &FilterBudget,
+        of_guests: &FilterBudget,
+    ) -> Recipients {
         let Publication { tags, routing_key, attribute_bytes, .. } = message;
         // Each body is parsed once.
         let mut inputs: BTreeMap<Option<&str>, FilterInput> = BTreeMap::new();
         let mut queues = Vec::new();
-        for CompiledFilter { queue, protocol, filter } in &self.subscriptions {
+        for CompiledFilter { queue, protocol, filter, is_of_guest } in &self.subscriptions {
             let own_body = message.protocol_bodies.contains_key(*protocol).then_some(*protocol);
             let input = inputs.entry(own_body).or_insert_with(|| {
                 FilterInput::new(tags, routing_key, message.body_for(protocol), *attribute_bytes)
             });
-            if filter.matches(input, budget) {
+            if filter.matches(input, if *is_of_guest { of_guests } else { budget }) {
                 queues.push(*queue);
             }
         }

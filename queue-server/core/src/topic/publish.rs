@@ -225,6 +225,10 @@ impl QueueMachine {
         else {
             return;
         };
+        if self.live_queue(id).is_some_and(Queue::is_paused_subscription) {
+            return;
+        }
+
         if options.missing.contains(&id) && self.queue_id(&address.queue).is_none() {
             self.reject_copy(context, id, copy, rows);
         } else if self.live_queue(id).is_some_and(|queue| queue.count() == 1) {

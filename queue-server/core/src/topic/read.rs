@@ -57,6 +57,8 @@ pub struct SubscriptionStatus {
     pub name: String,
     /// Its attributes.
     pub attributes: SubscriptionAttributes,
+    /// See [`crate::Flow::is_paused`].
+    pub is_paused: bool,
     /// When it was created.
     pub created: TimestampMs,
     /// When its attributes were last changed.
@@ -118,6 +120,12 @@ impl QueueMachine {
                 format: attributes.format,
             })
         })
+    }
+
+    /// The attributes of the subscription with the queue `queue`.
+    #[must_use]
+    pub fn subscription_attributes(&self, queue: QueueId) -> Option<&SubscriptionAttributes> {
+        self.topics.subscriptions.get(&queue).map(|subscription| &subscription.attributes)
     }
 
     /// The id of the topic `name`.
@@ -191,6 +199,7 @@ impl QueueMachine {
             max_message_bytes: status.attributes.max_message_bytes,
             name: subscription.name.clone(),
             attributes: subscription.attributes.clone(),
+            is_paused: status.attributes.is_flow_paused,
             created: subscription.created,
             modified: subscription.modified,
             former_secret: subscription.former_secret.clone(),
@@ -206,7 +215,9 @@ impl QueueMachine {
     #[must_use]
     pub fn pushable(&self) -> Vec<PushBacklog> {
         let push_queue = |id: &QueueId| {
-            self.live_queue(*id).filter(|queue| matches!(queue.kind, QueueKind::Pushed { .. }))
+            self.live_queue(*id).filter(|queue| {
+                matches!(queue.kind, QueueKind::Pushed { .. }) && !queue.is_paused_subscription()
+            })
         };
         let to_backlog =
             |queue: &Queue| PushBacklog { queue: queue.id, ready: queue.lanes.visible() };

@@ -240,7 +240,8 @@ impl QueueMachine {
         let (kind, end) = (subscription.attributes.queue_kind(), subscription.end);
         self.change_queue(id, |queue| {
             (queue.kind, queue.end) = (kind, end);
-            queue.redefine(context.now, attributes, rows);
+            let is_flow_paused = queue.definition.attributes.is_flow_paused;
+            queue.redefine(context.now, Attributes { is_flow_paused, ..attributes }, rows);
         });
     }
 

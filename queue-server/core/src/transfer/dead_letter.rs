@@ -37,6 +37,10 @@ impl QueueMachine {
     ) -> WorkOutcome {
         let now = context.now;
         let Some(queue) = self.live_queue(id) else { return WorkOutcome::NotDue };
+        if queue.definition.attributes.is_flow_paused {
+            return WorkOutcome::NotDue;
+        }
+
         let attempts = queue.attempts.get(seq);
         let moves = if queue.waiting.parked.get(seq).is_some_and(|parking| parking.is_dead_letter) {
             queue.still_moves(seq, &row, now)
@@ -242,9 +246,10 @@ impl Queue {
         self.record_event(NewEvent::new(now, id, EventKind::DeadLetterBlocked, retry_at.0), rows);
     }
 
-    /// Whether the limits on messages in transit allow another dead letter.
+    /// Whether the flow runs, and the limits on messages in transit allow another dead letter.
     pub(super) fn can_send_dead_letter(&self) -> bool {
-        self.has_transit_capacity(self.counters.dead_letter_blocked.is_some())
+        !self.definition.attributes.is_flow_paused
+            && self.has_transit_capacity(self.counters.dead_letter_blocked.is_some())
     }
 
     /// When a parked dead letter is tried next.

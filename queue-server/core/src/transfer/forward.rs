@@ -17,6 +17,7 @@ use crate::commands::due_work::{DedupLookup, DueWork};
 use crate::commands::outbox_record::TransferCause;
 use crate::limits::{
     MAX_FORWARD_BATCH, MAX_FORWARD_BATCH_BYTES, MAX_FORWARD_RETRY_MS, MAX_LANES_PER_TURN,
+    MAX_QUOTA_RETRY_MS,
 };
 use crate::model::address::{BlockedReason, QueueAddress};
 use crate::model::attempts::DeliveryAttempts;
@@ -266,9 +267,12 @@ impl Queue {
     /// attempt.
     pub(crate) fn record_forward_failure(&mut self, now: TimestampMs, blocked: BlockedReason) {
         let earlier_failures = self.counters.failing.map_or(0, |failure| failure.times);
-        let wait_ms = 1_000_u64
-            .saturating_mul(2_u64.saturating_pow(earlier_failures))
-            .min(MAX_FORWARD_RETRY_MS);
+        let max_ms = if blocked == BlockedReason::OverQuota {
+            MAX_QUOTA_RETRY_MS
+        } else {
+            MAX_FORWARD_RETRY_MS
+        };
+        let wait_ms = 1_000_u64.saturating_mul(2_u64.saturating_pow(earlier_failures)).min(max_ms);
         self.record_failure(now, Some(blocked), now.plus(wait_ms));
     }
 }

@@ -6,7 +6,7 @@
 //! each message again, moves it, and advances the cursor. With an explicit target, the job waits at
 //! the current message while that target is missing or full. Without an explicit target, each
 //! message returns to its origin: blocked messages are skipped, and the job scans the queue again
-//! afterwards. Each job waits at a message that its creator may no longer move.
+//! afterwards.
 
 use tercet_machine::{Context, Count as _, Layout, Rows, StoreFailure, TimestampMs};
 
@@ -164,8 +164,7 @@ impl QueueMachine {
             job.remaining_moves().min(job.options.rate.map_or(u64::MAX, u64::from));
         let max_candidates =
             usize::try_from(max_candidates).unwrap_or(usize::MAX).min(MAX_REDRIVE_CANDIDATES);
-        let mut batch =
-            RedriveBatch { from: job.cursor, to: end, candidates: Vec::new(), is_suspended: false };
+        let mut batch = RedriveBatch { from: job.cursor, to: end, candidates: Vec::new() };
         let rows = self.messages(bodies.rows(), queue.id, &seqs)?;
         let wanted = &job.options.filter.attributes;
         for (seq, row) in seqs.into_iter().zip(rows) {
@@ -192,13 +191,6 @@ impl QueueMachine {
                 read_body = Some(body);
             }
             let target = job.target(queue, &row).filter(|_| !job.options.is_dry_run);
-            let source = queue.definition.name.as_str();
-            let to = target.map_or(source, |target| target.name);
-            if !job.options.is_dry_run && !policy.may_redrive(&job.options, source, to) {
-                batch.to = seq;
-                batch.is_suspended = true;
-                break;
-            }
             let is_remote = target.is_some_and(|target| self.is_remote(target));
             let body = match read_body {
                 Some(body) => BodyForTick::Found(is_remote.then_some(body)),
@@ -213,7 +205,7 @@ impl QueueMachine {
                 }
             }
         }
-        Ok(Some(batch).filter(|batch| batch.from < batch.to || batch.is_suspended))
+        Ok(Some(batch).filter(|batch| batch.from < batch.to))
     }
 
     /// For the refusals, see [`crate::TopicCommand::Redrive`].
@@ -324,11 +316,6 @@ impl QueueMachine {
         if job.options.to.is_some() || job.cursor == 0 {
             (job.blocked, job.blocked_messages) = (None, 0);
         }
-        if batch.is_suspended {
-            job.blocked = Some(BlockedReason::RightEnded);
-        } else if job.is_suspended() {
-            job.blocked = None;
-        }
         for candidate in batch.candidates {
             let seq = candidate.seq;
             if seq < job.cursor || seq >= end {
@@ -385,8 +372,7 @@ impl QueueMachine {
         // Another shard may still reject messages in transit.
         let has_transfers = self.queues.get(&id).is_some_and(|queue| queue.leases.in_transit() > 0);
         let is_blocked = job.blocked.is_some() && (job.options.to.is_some() || is_at_end);
-        let must_wait = is_blocked || job.is_suspended();
-        let retry_ms = if must_wait {
+        let retry_ms = if is_blocked {
             REDRIVE_RETRY_MS
         } else if self.queues.get(&id).is_some_and(Queue::is_transit_full) {
             REDRIVE_POLL_MS

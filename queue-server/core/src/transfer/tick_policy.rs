@@ -2,23 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::model::flow::Flow;
-use crate::model::redrive::RedriveOptions;
-
 /// The leader's part in a tick. Its answers never reach `apply`, except through the tick.
 pub trait TickPolicy {
     /// The plaintext of a stored body, or `None` if the leader lacks its key.
     fn open(&self, stored: &Bytes) -> Option<Bytes>;
-
-    /// Whether the creator of a flow still has the permissions for it.
-    fn is_permitted(&self, _flow: &Flow<'_>) -> bool {
-        true
-    }
-
-    /// Whether the creator of a redrive may still move a message from the queue `source` to `target`.
-    fn may_redrive(&self, _options: &RedriveOptions, _source: &str, _target: &str) -> bool {
-        true
-    }
 
     /// Whether a quota counts what moves from `source` to the queue `target`.
     fn is_metered(&self, _source: &str, _target: &str) -> bool {

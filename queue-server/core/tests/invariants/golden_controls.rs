@@ -124,11 +124,11 @@ fn format_of_modes_overrides_and_paused_schedules_is_stable() {
             Command::Tick {
                 items: vec![DueWork::Block {
                     queue,
-                    reason: tercet_queue_core::BlockedReason::RightEnded,
+                    reason: tercet_queue_core::BlockedReason::OverQuota,
                     is_forward: true,
                 }],
             },
-            "290a05085106040204030401",
+            "290a05085106040204040401",
         ),
     ]);
 }

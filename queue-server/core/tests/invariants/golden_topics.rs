@@ -6,8 +6,8 @@ use bytes::Bytes;
 use tercet_machine::{ShardId, TimestampMs};
 use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::{
-    Attributes, Command, DeadLetterCount, DedupLookup, DueWork, EncryptedSecret, FilterKind,
-    FilterScope, Header, Matches, MessageId, NotifyFormat, Publication, PublishOptions,
+    Attributes, Command, Creator, DeadLetterCount, DedupLookup, DueWork, EncryptedSecret,
+    FilterKind, FilterScope, Header, Matches, MessageId, NotifyFormat, Publication, PublishOptions,
     QueueAddress, QueueId, Recipients, RedriveBatch, RedriveCandidate, RedriveFilter,
     RedriveOptions, Reply, RetryStrategy, SignatureVersion, SubscriptionAttributes,
     SubscriptionChanges, SubscriptionEndpoint, SubscriptionState, TopicAttributes, TopicChanges,
@@ -41,7 +41,9 @@ fn subscription() -> SubscriptionAttributes {
         metadata: with_metadata(metadata_changes()).metadata,
         state: SubscriptionState::Pending,
         sealed_url: EncryptedSecret::default(),
-        creator: String::new(),
+        changed_by: Creator::default(),
+        guest_team: None,
+        creator: Creator::default(),
     }
 }
 
@@ -58,7 +60,7 @@ fn redrive_options() -> RedriveOptions {
     };
     RedriveOptions {
         allowed_origins: None,
-        creator: String::new(),
+        creator: Creator::default(),
         to: Some(remote_address()),
         filter,
         max_messages: Some(7),
@@ -102,6 +104,8 @@ fn format_of_topic_commands_is_stable() {
         state: Some(SubscriptionState::Cancelled),
         sealed_url: None,
         creator: None,
+        changed_by: None,
+        guest_team: None,
     };
     let message = Publication {
         body: Bytes::from_static(b"hi"),
@@ -151,6 +155,7 @@ fn format_of_topic_commands_is_stable() {
         ),
         (TopicCommand::StopRedrive { queue: QueueId(2), id: "i".to_owned() }, "510771050402050169"),
         (TopicCommand::DropSubscription { queue: QueueId(2) }, "510475020402"),
+(TopicCommand::PauseFlow { queue: QueueId(2), is_paused: true }, "5106790404020401"),
     ]
     .map(|(command, golden)| (Command::Topic(command), golden)));
 }
@@ -191,10 +196,7 @@ fn format_of_topic_replies_and_items_is_stable() {
             "290c050a29080402040705026869",
         ),
         (
-            DueWork::Redrive {
-                queue,
-                batch: RedriveBatch { from: 1, to: u64::MAX, candidates, is_suspended: false },
-            },
+            DueWork::Redrive { queue, batch: RedriveBatch { from: 1, to: u64::MAX, candidates } },
             "2920051e2d1c04020518040104fffefefefefefefefe050204070106040805026869",
         ),
     ];

@@ -4,7 +4,7 @@
 use tercet_machine::TimestampMs;
 use tercet_queue_core::limits::MAX_MIGRATION_SCHEDULES;
 use tercet_queue_core::{
-    AttributeChanges, Attributes, Command, QueueId, Refusal, Reply, Schedule, ScheduleRun,
+    AttributeChanges, Attributes, Command, Creator, QueueId, Refusal, Reply, Schedule, ScheduleRun,
 };
 
 use crate::message_options::with_key;
@@ -30,7 +30,7 @@ pub(crate) fn schedule(name: &str) -> Schedule {
         skips_next: false,
         is_paused: false,
         sealed_size: None,
-        creator: String::new(),
+        creator: Creator::default(),
     }
 }
 

@@ -1,9 +1,9 @@
 //! Whatever a subscription of a queue gives up, or lets expire, goes to its dead-letter queue. A
-//! suspended one keeps its messages for longer.
+//! paused one keeps its messages.
 
 use tercet_queue_core::{
-    Attributes, Command, DueWork, PeekState, QueueAddress, SubscriptionAttributes,
-    SubscriptionEndpoint,
+    AttributeChanges, Attributes, BlockedReason, Command, DeadLetterCount, DeadLetterPolicy,
+    DueWork, PeekState, QueueAddress, SubscriptionAttributes, SubscriptionEndpoint, TopicCommand,
 };
 
 use crate::message_changes::remote_address;
@@ -50,20 +50,74 @@ fn copies_for_a_missing_or_full_queue_become_dead_letters() {
 }
 
 #[test]
-fn a_suspended_subscription_keeps_a_copy_for_14_days_and_no_longer() {
+fn a_paused_subscription_keeps_its_copies_however_long_the_pause_lasts() {
     let (mut shard, topic) = with_topic();
     let mut remote = TestShard::with_id(REMOTE);
-    let attributes =
-        Attributes { max_messages: 1, retention_s: 15 * 86_400, ..Attributes::default() };
-    let full = shard.create("orders", attributes);
+    let orders = shard.create("orders", Attributes::default());
     let queue = subscribe(&mut shard, "news", "all", to_queue("orders"));
-    shard.send(full, &[("fills it", 0)]);
+
+    shard.run_topic(TopicCommand::PauseFlow { queue, is_paused: true });
     shard.run_topic(publish_command(topic, vec![publication("x", &[])]));
-    for half_days in 1..=28 {
-        shard.run(&Command::Tick { items: vec![DueWork::suspension(queue)] });
+    for _ in 0..60 {
         shard.advance_ms(DAY_MS / 2);
         run_until_idle(&mut shard, &mut remote);
-        let status = shard.machine().subscription_status(queue).expect("it exists");
-        assert_eq!(status.totals.expired, u64::from(half_days == 28), "{half_days}");
+        assert_eq!(shard.peek(orders, PeekState::Visible).len(), 0);
     }
+
+    shard.run_topic(TopicCommand::PauseFlow { queue, is_paused: false });
+    run_until_idle(&mut shard, &mut remote);
+    assert_eq!(shard.peek(orders, PeekState::Visible).len(), 1);
+}
+
+#[test]
+fn removing_a_paused_policy_drops_none_of_the_messages_that_it_has_kept() {
+    let (mut shard, _) = with_topic();
+    let mut remote = TestShard::with_id(REMOTE);
+    shard.create("dead", Attributes::default());
+    let policy = DeadLetterPolicy {
+        queue: "dead".to_owned(),
+        shard: None,
+        count: DeadLetterCount::Failed,
+        limit: 1,
+    };
+    let queue =
+        shard.create("jobs", Attributes { dead_letter: Some(policy), ..Attributes::default() });
+
+    shard.run_topic(TopicCommand::PauseFlow { queue, is_paused: true });
+    shard.send(queue, &[("kept", 0)]);
+    for _ in 0..60 {
+        shard.advance_ms(DAY_MS / 2);
+        run_until_idle(&mut shard, &mut remote);
+    }
+
+    let changes = AttributeChanges { dead_letter: Some(None), ..Default::default() };
+    shard.run(&Command::SetQueueAttributes { name: "jobs".to_owned(), changes });
+    run_until_idle(&mut shard, &mut remote);
+    assert_eq!(shard.peek(queue, PeekState::Visible).len(), 1);
+}
+
+#[test]
+fn a_copy_follows_within_seconds_when_the_quota_has_room_again() {
+    let (mut shard, topic) = with_topic();
+    let mut remote = TestShard::with_id(REMOTE);
+    let orders = remote.create("orders", Attributes::default());
+    let endpoint = SubscriptionEndpoint::Queue(remote_address("orders"));
+    let queue = subscribe(
+        &mut shard,
+        "news",
+        "all",
+        SubscriptionAttributes { endpoint, ..to_queue("orders") },
+    );
+    shard.run_topic(publish_command(topic, vec![publication("x", &[])]));
+
+    for _ in 0..10 {
+        let block = DueWork::Block { queue, reason: BlockedReason::OverQuota, is_forward: true };
+        shard.run(&Command::Tick { items: vec![block] });
+    }
+    run_until_idle(&mut shard, &mut remote);
+    assert_eq!(remote.peek(orders, PeekState::Visible).len(), 0);
+
+    shard.advance_ms(5_000);
+    run_until_idle(&mut shard, &mut remote);
+    assert_eq!(remote.peek(orders, PeekState::Visible).len(), 1);
 }

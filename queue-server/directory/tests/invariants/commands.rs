@@ -1,7 +1,7 @@
 //! Builds and runs the commands of the tests.
 
 use tercet_machine::{Host, LogIndex, MemoryStore, ShardId, TimestampMs};
-use tercet_queue_core::{EncryptedSecret, NameKind};
+use tercet_queue_core::{Creator, EncryptedSecret, NameKind};
 use tercet_queue_directory::{
     AssignLocation, DirectoryCommand, DirectoryMachine, DirectoryReply, Grant, KeyCommand,
 };
@@ -52,6 +52,7 @@ pub(crate) fn grant(pattern: &str, permissions: u8) -> Vec<Grant> {
 
 pub(crate) fn create(id: &str, text: &str, grants: Vec<Grant>) -> DirectoryCommand {
     DirectoryCommand::Key(KeyCommand::Create {
+        by: Creator::default(),
         name: String::new(),
         expires: None,
         id: id.to_owned(),

@@ -1,6 +1,7 @@
 //! The bytes of commands, replies and rows. Stored data has them, so they must not change.
 
 use tercet_machine::{Layout as _, LogIndex, MemoryStore, ShardId, TimestampMs};
+use tercet_queue_core::Creator;
 use tercet_queue_core::{NameKind, QueueLocation};
 use tercet_queue_directory::{
     Assignment, DirectoryCommand, DirectoryMachine, DirectoryRefusal, DirectoryReply, KeyCommand,
@@ -14,7 +15,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn formats_are_stable() {
+fn commands_are_stable() {
     let id = || "AKIDa".to_owned();
     let commands = [
         (assign("ab", &[1, 258], "c"), "050c090261620401008201050163"),
@@ -24,24 +25,34 @@ fn formats_are_stable() {
                 id: id(),
                 secret: secret("t"),
                 overlap_ms: 5,
+                by: Creator::default(),
             }),
             "21100d0e0505414b49446105030101740405",
         ),
         (
-            DirectoryCommand::Key(KeyCommand::Grant { id: id(), grants: grant("q", 1) }),
+            DirectoryCommand::Key(KeyCommand::Grant {
+                id: id(),
+                grants: grant("q", 1),
+                by: Creator::default(),
+            }),
             "2110110e0505414b49446105050501710401",
         ),
         (DirectoryCommand::Key(KeyCommand::Revoke { id: id() }), "210915070505414b494461"),
         (DirectoryCommand::Tick, "1d00"),
         (
-            DirectoryCommand::Key(KeyCommand::HandOver { from: id(), to: "r".to_owned() }),
-            "210c250a0505414b494461050172",
+            DirectoryCommand::Key(KeyCommand::SetTrust {
+                id: id(),
+                trust: Trust::default(),
+                by: Creator::default(),
+            }),
+            "210925070505414b494461",
         ),
         (
             DirectoryCommand::Key(KeyCommand::CreateRole {
                 id: "role/a".to_owned(),
                 secret: secret("s"),
                 grants: grant("q", 48),
+                by: Creator::default(),
                 trust: Trust {
                     issuer: "i".to_owned(),
                     audience: "a".to_owned(),
@@ -56,6 +67,7 @@ fn formats_are_stable() {
             DirectoryCommand::SetDataKeys(WrappedKeys {
                 revision: 2,
                 keys: vec![WrappedKey { id: 7, key: secret("k") }],
+                signing_key: None,
             }),
             "310b040205070407050301016b",
         ),
@@ -72,6 +84,10 @@ fn formats_are_stable() {
         assert_eq!(hex(&command.to_bytes()), golden.replace(' ', ""), "{command:?}");
         assert_eq!(DirectoryCommand::from_bytes(&command.to_bytes()), Ok(command));
     }
+}
+
+#[test]
+fn replies_and_rows_are_stable() {
     let replies = [
         (
             DirectoryReply::Location(Ok(Assignment {
@@ -90,8 +106,12 @@ fn formats_are_stable() {
     }
     let mut store = MemoryStore::default();
     let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("empty store");
-    let rotate =
-        DirectoryCommand::Key(KeyCommand::Rotate { id: id(), secret: secret("t"), overlap_ms: 5 });
+    let rotate = DirectoryCommand::Key(KeyCommand::Rotate {
+        id: "AKIDa".to_owned(),
+        secret: secret("t"),
+        overlap_ms: 5,
+        by: Creator::default(),
+    });
     for (index, command) in (1..).zip([create("AKIDa", "s", grant("q*", 3)), rotate]) {
         tercet_recorder::run(&mut store, &mut host, LogIndex(index), TimestampMs(index), &command)
             .expect("command is valid");

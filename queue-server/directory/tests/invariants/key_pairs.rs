@@ -1,7 +1,7 @@
 //! Key pairs and their grants.
 
 use tercet_machine::{MemoryStore, ShardId, TimestampMs};
-use tercet_queue_core::EncryptedSecret;
+use tercet_queue_core::{Creator, EncryptedSecret};
 use tercet_queue_directory::{
     DirectoryCommand, DirectoryMachine, DirectoryReply, Grant, KeyCommand, KeyPair, KeyRefusal,
     Permission,
@@ -12,8 +12,14 @@ use crate::commands::{create, grant, run, secret};
 #[test]
 fn keys_can_be_created_changed_and_revoked_and_are_stored() {
     let id = "AKIDa".to_owned();
-    let rotate = KeyCommand::Rotate { id: id.clone(), secret: secret("new"), overlap_ms: 10 };
-    let change = KeyCommand::Grant { id: id.clone(), grants: grant("*", 7) };
+    let rotate = KeyCommand::Rotate {
+        id: id.clone(),
+        secret: secret("new"),
+        overlap_ms: 10,
+        by: Creator::default(),
+    };
+    let change =
+        KeyCommand::Grant { id: id.clone(), grants: grant("*", 7), by: Creator::default() };
     let revoke = KeyCommand::Revoke { id: id.clone() };
     let missing = KeyCommand::Revoke { id: "AKIDb".to_owned() };
     let table = [
@@ -53,7 +59,7 @@ fn grant_changes_only_the_given_patterns() {
     let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("empty store");
     let change = |pattern, permissions| {
         let (id, grants) = ("AKIDa".to_owned(), grant(pattern, permissions));
-        DirectoryCommand::Key(KeyCommand::Grant { id, grants })
+        DirectoryCommand::Key(KeyCommand::Grant { id, grants, by: Creator::default() })
     };
     let table = [
         (create("AKIDa", "s", grant("a", 1)), vec![("a", 1)]),
@@ -91,7 +97,6 @@ fn grants_apply_to_matching_names_and_secrets_are_not_printed() {
         let pair = KeyPair {
             id: "AKIDa".to_owned(),
             secret: EncryptedSecret::new("hush".to_owned()),
-            former: None,
             grants,
             created: now,
             rotated: now,

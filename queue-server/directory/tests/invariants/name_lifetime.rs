@@ -9,8 +9,8 @@ use tercet_machine::{
     RequestId, ShardId, SystemCommand, TimestampMs,
 };
 use tercet_queue_core::{
-    Attributes, Command, DeadLetterCount, DeadLetterPolicy, NameKind, NewMessage, QueueMachine,
-    Refusal, Reply, Schedule, TopicAttributes, TopicCommand, TransactionPolicy,
+    Attributes, Command, Creator, DeadLetterCount, DeadLetterPolicy, NameKind, NewMessage,
+    QueueMachine, Refusal, Reply, Schedule, TopicAttributes, TopicCommand, TransactionPolicy,
 };
 use tercet_queue_directory::limits::NAME_CHECK_DELAY_MS;
 use tercet_queue_directory::{
@@ -667,6 +667,6 @@ fn schedule_without_runs() -> Schedule {
         skips_next: false,
         is_paused: false,
         sealed_size: None,
-        creator: String::new(),
+        creator: Creator::default(),
     }
 }

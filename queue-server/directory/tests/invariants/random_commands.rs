@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 use tercet_machine::{FeatureLevel, LogIndex, MemoryStore, ShardId, TimestampMs};
+use tercet_queue_core::Creator;
 use tercet_queue_core::NameKind;
 use tercet_queue_directory::{
     DirectoryCommand, DirectoryMachine, DirectoryReply, KeyCommand, Quota, Trust, WrappedKey,
@@ -29,7 +30,11 @@ fn commands(subject: usize, number: u8, token: u64, now: TimestampMs) -> Vec<Dir
         DirectoryCommand::SetQuota(quota),
         DirectoryCommand::DeleteQuota(pattern.into()),
         DirectoryCommand::ReportUnused { name: name.into(), token },
-        DirectoryCommand::SetDataKeys(WrappedKeys { revision: subject as u64, keys }),
+        DirectoryCommand::SetDataKeys(WrappedKeys {
+            revision: subject as u64,
+            keys,
+            signing_key: None,
+        }),
         DirectoryCommand::RequireTls {
             kind: NameKind::Queue,
             name: name.into(),
@@ -43,6 +48,7 @@ fn commands(subject: usize, number: u8, token: u64, now: TimestampMs) -> Vec<Dir
 fn key_commands(id: &str, number: u8, now: TimestampMs) -> [KeyCommand; 7] {
     let duration_ms = u64::from(number) * 60_000;
     let grants = grant(PATTERNS[usize::from(number)], number);
+    let by = Creator { credential: IDS[usize::from(number)].into(), person: String::new() };
     let trust = Trust {
         issuer: "https://issuer.example".into(),
         audience: "tercet".into(),
@@ -51,17 +57,29 @@ fn key_commands(id: &str, number: u8, now: TimestampMs) -> [KeyCommand; 7] {
         max_session_s: 900,
     };
     [
-        KeyCommand::Rotate { id: id.into(), secret: secret("next"), overlap_ms: duration_ms },
-        KeyCommand::Grant { id: id.into(), grants: grants.clone() },
+        KeyCommand::Rotate {
+            id: id.into(),
+            secret: secret("next"),
+            overlap_ms: duration_ms,
+            by: by.clone(),
+        },
+        KeyCommand::Grant { id: id.into(), grants: grants.clone(), by: by.clone() },
         KeyCommand::Revoke { id: id.into() },
         KeyCommand::Update {
             id: id.into(),
             name: Some("new".into()),
             expires: Some(now.plus(duration_ms)),
+            by: by.clone(),
         },
-        KeyCommand::RecordUse { ids: vec![id.into()] },
-        KeyCommand::CreateRole { id: id.into(), secret: secret("role"), grants, trust },
-        KeyCommand::HandOver { from: IDS[usize::from(number)].into(), to: id.into() },
+        KeyCommand::RecordUse { ids: vec![id.into()], with_former: vec![by.credential.clone()] },
+        KeyCommand::CreateRole {
+            id: id.into(),
+            secret: secret("role"),
+            grants,
+            trust: trust.clone(),
+            by: by.clone(),
+        },
+        KeyCommand::SetTrust { id: id.into(), trust, by },
     ]
 }
 

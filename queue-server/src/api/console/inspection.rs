@@ -5,7 +5,7 @@ use axum::extract::Query;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 use tercet_proto::queue::v1::{
-    BlockedGroup, InspectQueueRequest, ListInflowsRequest, ListSchedulesRequest, QueueConsumer,
+    BlockedGroup, InspectQueueRequest, ListFlowsRequest, ListSchedulesRequest, QueueConsumer,
     QueueSample, ScheduleStatus, TenantLoad,
 };
 use tercet_queue_directory::Permission;
@@ -47,8 +47,8 @@ pub(super) async fn dependents(
     Query(QueueForm { queue }): Query<QueueForm>,
 ) -> JsonResult {
     let own_schedules = format!("{queue}:");
-    let page = console.call(ListInflowsRequest { queue, ..Default::default() }).await?;
-    let sources = page.inflows.into_iter().map(|inflow| inflow.source);
+    let page = console.call(ListFlowsRequest { queue, ..Default::default() }).await?;
+    let sources = page.flows.into_iter().map(|inflow| inflow.source);
     let sources: Vec<String> = sources.filter(|it| !it.starts_with(&own_schedules)).collect();
     Ok(Json(json!({"sources": sources, "has_more": !page.next.is_empty()})))
 }
@@ -109,6 +109,5 @@ fn schedule(status: &ScheduleStatus) -> Value {
         "next_ms": status.next_ms,
         "last_ms": status.last_ms,
         "paused": status.paused,
-        "suspended": status.suspended,
     })
 }

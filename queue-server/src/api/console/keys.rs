@@ -82,6 +82,8 @@ pub(super) struct KeyForm {
     expires_days: Option<u32>,
     /// Time for which the old secret stays valid after a rotation.
     overlap_minutes: u32,
+    /// The number of a `FlowChoice`.
+    flows: i32,
 }
 
 pub(super) async fn create(
@@ -99,7 +101,9 @@ pub(super) async fn grant(
     Extension(console): Authenticated,
     Json(form): Json<KeyForm>,
 ) -> JsonResult {
-    console.call(GrantKeyRequest { id: form.id, grants: vec![form.grant.into()] }).await?;
+    console
+        .call(GrantKeyRequest { id: form.id, grants: vec![form.grant.into()], flows: form.flows })
+        .await?;
     Ok(Json(json!({})))
 }
 
@@ -116,7 +120,7 @@ pub(super) async fn revoke(
     Extension(console): Authenticated,
     Json(form): Json<KeyForm>,
 ) -> JsonResult {
-    console.call(RevokeKeyRequest { id: form.id }).await?;
+    console.call(RevokeKeyRequest { id: form.id, flows: form.flows }).await?;
     Ok(Json(json!({})))
 }
 

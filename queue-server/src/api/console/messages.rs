@@ -231,8 +231,9 @@ pub(super) async fn receive(
     let message = console.call(call).await?.messages.pop();
     // The receive of a program has no entry, but here a person sees the body.
     if let Some(message) = &message {
-        let subject = format!("{queue}: {}", message.message_id);
-        AuditEntry::new(&console.caller, "Receive", &subject, AuditKind::Read).finish(None);
+        let mut entry = AuditEntry::new(&console.caller, "Receive", &queue, AuditKind::Read);
+        entry.add_reply(message);
+        entry.finish(None);
     }
     let receipt = message.as_ref().map(|message| message.receipt.clone());
     let message = message.map(|message| {

@@ -79,7 +79,7 @@ async fn begin_sessions(
     let denied = |text: &str| OidcError::Denied(text.to_owned());
     let issuer =
         federation.console_issuer().ok_or_else(|| denied("this node has no single sign-on"))?;
-    let identity = federation.verify(origin, &issuer.redeem(&code).await?).await?;
+    let identity = federation.verify(origin, &issuer.redeem(&code, origin.address).await?).await?;
     let is_for_console =
         identity.values("aud").any(|it| Some(it) == issuer.config().console.as_deref());
     if identity.value("iss") != issuer.config().url

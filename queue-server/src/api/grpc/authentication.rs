@@ -13,7 +13,7 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use tercet_backup::BackupKeys;
 use tercet_net::{
-    BodyError, Budget, BudgetPermit, CertName, MessageLimits, PeerInfo, RequestMessages, Schema,
+    BodyError, Budget, BudgetPermit, MessageLimits, PeerInfo, RequestMessages, Schema,
     SharedBudget, holding, is_loopback,
 };
 use tercet_proto::credentials::{Credentials, ROLE_PREFIX};
@@ -55,7 +55,6 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::new(tercet_proto::FIL
 pub(crate) struct CallAuthentication {
     keys: Arc<KeyRing>,
     is_keyless: bool,
-    accepts_operator_certificates: bool,
     budgets: ApiBudgets,
     token_sessions: Option<TokenSessions>,
     /// Health checks, by connection. So a probe is answered whatever others do.
@@ -67,19 +66,7 @@ impl CallAuthentication {
     pub(crate) fn new(keys: Arc<KeyRing>, is_keyless: bool) -> Self {
         let health_checks = SharedBudget::new(usize::MAX, MAX_GRPC_ANONYMOUS_BYTES_PER_CONNECTION);
         let budgets = ApiBudgets::new();
-        Self {
-            keys,
-            is_keyless,
-            accepts_operator_certificates: false,
-            budgets,
-            token_sessions: None,
-            health_checks,
-        }
-    }
-
-    /// See `--operator-certificates`.
-    pub(crate) fn with_operator_certificates(self, accepts_operator_certificates: bool) -> Self {
-        Self { accepts_operator_certificates, ..self }
+        Self { keys, is_keyless, budgets, token_sessions: None, health_checks }
     }
 
     /// Accepts the tokens of these issuers for roles. A test server that accepts any key needs none.
@@ -88,20 +75,6 @@ impl CallAuthentication {
             self.token_sessions = Some(TokenSessions::new(federation));
         }
         self
-    }
-
-    /// The caller, if its certificate alone allows the method at `path`. A key pair takes precedence, so
-    /// that an operator can try what it allows.
-    fn certified_caller(&self, path: &str, headers: &HeaderMap, peer: &PeerInfo) -> Option<Caller> {
-        if !self.accepts_operator_certificates || headers.contains_key(AUTHORIZATION) {
-            return None;
-        }
-        let is_allowed = peer.names.iter().any(|name| match name {
-            // A node asks whether it can stop.
-            CertName::Node { service, .. } => service == "queue" && path == STATUS,
-            CertName::Client(_) => name.is_operator(),
-        });
-        is_allowed.then(|| Caller::keyless(&peer.caller_name(), origin_of(headers, peer)))
     }
 
     /// Identifies the caller. Refuses, in this order: `KeyNeeded`, `CredentialsMalformed`,
@@ -152,7 +125,13 @@ fn origin_of(headers: &HeaderMap, peer: &PeerInfo) -> Origin {
     }
 }
 
-/// The caller, if it has proved the backup key, and calls a method that a backup needs.
+/// The caller, if it is a queue node that asks for the status, as it does before it stops.
+fn node_caller(path: &str, headers: &HeaderMap, peer: &PeerInfo) -> Option<Caller> {
+    let is_allowed = path == STATUS && peer.is_queue_node() && !headers.contains_key(AUTHORIZATION);
+    is_allowed.then(|| Caller::keyless(&peer.caller_name(), origin_of(headers, peer)))
+}
+
+/// The caller, if it is a queue node, has proved the backup key, and calls a method that a backup needs.
 fn backup_caller(
     keys: &BackupKeys,
     path: &str,
@@ -162,7 +141,8 @@ fn backup_caller(
     // The calls of clients are frequent, so their credentials are not decoded twice.
     let header = headers.get(AUTHORIZATION).filter(|_| path.starts_with(ADMIN_SERVICES))?;
     let given = Credentials::from_header(header.to_str().ok()?)?;
-    keys.admits(path, &given).then(|| Caller::keyless("backup key", origin_of(headers, peer)))
+    (peer.may_take_backups() && keys.admits(path, &given))
+        .then(|| Caller::keyless("backup key", origin_of(headers, peer)))
 }
 
 fn hold(budget: &Budget, bytes: usize) -> Result<BudgetPermit, Status> {
@@ -243,7 +223,7 @@ async fn serve(
     let caller = match services.audience() {
         Audience::Cluster => {
             backup_caller(services.backup_keys(), uri.path(), request.headers(), &peer)
-                .or_else(|| authentication.certified_caller(uri.path(), request.headers(), &peer))
+                .or_else(|| node_caller(uri.path(), request.headers(), &peer))
         }
         Audience::Public => None,
     };
@@ -297,7 +277,7 @@ mod tests {
 
     use super::*;
     use crate::service::pair;
-    use tercet_net::MIN_COUNTED_RESPONSE_BYTES;
+    use tercet_net::{CertName, MIN_COUNTED_RESPONSE_BYTES};
 
     /// Makes a call with a key pair. Returns its outcome if it fails.
     async fn call_failure(router: &Router, key_id: &str, path: &str) -> Option<Outcome> {
@@ -361,29 +341,30 @@ mod tests {
     }
 
     #[test]
-    fn only_the_certificate_of_an_operator_replaces_a_key_pair() {
-        let client = |name: &str| CertName::Client(name.to_owned());
-        let authentication = |accepts| {
-            CallAuthentication::new(Arc::new(KeyRing::of(Vec::new())), false)
-                .with_operator_certificates(accepts)
-        };
-        let key = Credentials::new("AKIDx", "key").header().parse().expect("it is a header");
-        let with_key = HeaderMap::from_iter([(AUTHORIZATION, key)]);
-        for (name, path, is_allowed) in [
-            (client("operator"), PEEK, true),
-            (client("operator-ann"), PEEK, true),
-            (client("operators"), STATUS, false),
-            (client("load-balancer"), STATUS, false),
-            (CertName::node("queue", 1), STATUS, true),
-            (CertName::node("queue", 1), PEEK, false),
-            (CertName::node("app", 1), STATUS, false),
+    fn only_a_queue_node_reads_the_status_by_its_certificate_or_pauses_writes_by_the_backup_key() {
+        const PAUSE: &str = "/tercet.admin.v1.Backups/PauseWrites";
+        let keys = BackupKeys::of(&["key"]);
+        let header = keys.credentials().header().parse().expect("it is a header");
+        let with_key = HeaderMap::from_iter([(AUTHORIZATION, header)]);
+
+        for (names, is_allowed) in [
+            (vec![CertName::node("queue", 1)], true),
+            (vec![CertName::node("app", 1)], false),
+            (vec![CertName::Client("operator".to_owned())], false),
+            (vec![], false),
         ] {
-            let peer = PeerInfo { names: [name.clone()].into(), ..PeerInfo::default() };
-            let allows = |accepts, headers: &HeaderMap| {
-                authentication(accepts).certified_caller(path, headers, &peer).is_some()
-            };
-            assert_eq!(allows(true, &HeaderMap::new()), is_allowed, "{name} {path}");
-            assert!(!allows(false, &HeaderMap::new()) && !allows(true, &with_key), "{name}");
+            let peer = PeerInfo { names: names.into(), has_tls: true, ..PeerInfo::default() };
+            assert_eq!(
+                node_caller(STATUS, &HeaderMap::new(), &peer).is_some(),
+                is_allowed,
+                "{peer:?}"
+            );
+            assert_eq!(
+                backup_caller(&keys, PAUSE, &with_key, &peer).is_some(),
+                is_allowed,
+                "{peer:?}"
+            );
+            assert!(node_caller(PAUSE, &HeaderMap::new(), &peer).is_none());
         }
     }
 

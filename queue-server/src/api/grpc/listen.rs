@@ -4,8 +4,8 @@
 //! |---|---|---|
 //! | without credentials | health | health |
 //! | a key pair or a role | the services of the queue and of operators, reflection | [`PUBLIC_SERVICES`], reflection |
-//! | an operator's certificate, the backup key | what these allow | nothing |
-//! | a node's certificate | replication, which authenticates its callers itself | nothing |
+//! | a queue node's certificate with the backup key | backups | nothing |
+//! | a node's certificate | the status, and replication, which authenticates its callers itself | nothing |
 
 use std::sync::Arc;
 

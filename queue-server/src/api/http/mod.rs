@@ -10,6 +10,7 @@ mod unsigned_bodies;
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -33,8 +34,12 @@ pub(crate) fn http_router(service: QueueService, access: MetricsAccess, grpc_por
         .with_state(service)
 }
 
-async fn readyz(State(service): State<QueueService>) -> (StatusCode, String) {
+async fn readyz(State(service): State<QueueService>, request: Parts) -> (StatusCode, String) {
     let node = service.node();
+    if let Some(peer) = request.extensions.get() {
+        node.tls_listeners().identity.record_health_check(peer, &request.headers);
+    }
+
     if node.shutdown().is_announced() {
         return (StatusCode::SERVICE_UNAVAILABLE, "the node is stopping\n".to_owned());
     }
@@ -49,7 +54,7 @@ async fn readyz(State(service): State<QueueService>) -> (StatusCode, String) {
 
 /// The certificate for the signatures of SNS.
 async fn certificate(State(service): State<QueueService>, Path(file): Path<String>) -> Response {
-    match service.node().notifier.certificate(&file).await {
+    match service.node().notifier.certificate(&file) {
         Some(pem) => pem.into_response(),
         None => StatusCode::NOT_FOUND.into_response(),
     }

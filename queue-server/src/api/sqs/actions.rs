@@ -78,7 +78,7 @@ macro_rules! action {
             let queue = $call.queue_name(url.as_deref())?;
             $call.authorize($permission, queue)?;
             if $call.earlier_resets > 0 {
-                $crate::service::restore_after_reset($call.service, queue).boxed().await?;
+                $call.service.restore_after_reset(queue).await?;
             }
 
             let error = match $call.$method(queue, params).await {

@@ -536,7 +536,10 @@ async fn a_kept_signing_key_ends_with_its_secret() {
     let rotate = RotateKeyRequest { id: id.clone(), overlap_ms: 0 };
     let rotated = service.call(&operator, rotate).await.expect("it is rotated").secret;
     assert_eq!([status(&secret).await, status(&rotated).await], [403, 200]);
-    service.call(&operator, RevokeKeyRequest { id: id.clone() }).await.expect("it is revoked");
+    service
+        .call(&operator, RevokeKeyRequest { id: id.clone(), ..Default::default() })
+        .await
+        .expect("it is revoked");
     assert_eq!(status(&rotated).await, 403);
 }
 

@@ -115,6 +115,7 @@ impl Sqs {
         let session = Session {
             role: params.role.clone(),
             subject: DEV_CALLER.to_owned(),
+            claims: Default::default(),
             key_id: "ASIADEV0000000000000".to_owned(),
             expires_ms: self.service.node().replica().clock().real_time_ms() + DEV_SESSION_MS,
         };

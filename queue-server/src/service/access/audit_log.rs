@@ -1,20 +1,24 @@
 //! The entries of the audit log for calls: changes of queues, topics, subscriptions, keys, quotas and
 //! nodes, looks at messages, and every call that is denied. See [`tercet_telemetry::AuditEvent`].
 
-use tercet_telemetry::{AuditEvent, AuditKind};
+use std::sync::LazyLock;
+
+use tercet_proto::Message;
+use tercet_telemetry::{AuditEvent, AuditFields, AuditKind};
 
 use crate::service::access::caller::Caller;
 use crate::service::error::ServiceError;
 
-/// What the audit log records of a request: its kind and its subject.
-///
-/// Invariant: a subject holds names, numbers and hosts, never a whole URL or a secret.
-#[derive(Debug, PartialEq, Eq)]
+static FIELDS: LazyLock<AuditFields> =
+    LazyLock::new(|| AuditFields::new(&[tercet_proto::FILE_DESCRIPTOR_SET]));
+
+/// Why the audit log records a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Audit {
     /// The request may change something.
-    Change(String),
+    Change,
     /// The request shows messages.
-    Read(String),
+    Read,
 }
 
 /// A running audited call. It is logged on drop, because a cancelled call may still take effect.
@@ -32,6 +36,7 @@ impl AuditEntry {
             address: caller.origin.address,
             operation: operation.trim_end_matches("Request").to_owned(),
             subject: subject.to_owned(),
+            details: String::new(),
             outcome: "unknown",
             error: Some("the call ended before it was answered".to_owned()),
         };
@@ -53,9 +58,18 @@ impl AuditEntry {
         }
     }
 
-    /// Adds to the subject what only the reply tells, such as the id of a new key.
-    pub(in crate::service) fn add_detail(&mut self, detail: &str) {
-        self.event.subject.push_str(detail);
+    /// Records the fields of a change.
+    pub(in crate::service) fn add_request(&mut self, request: &impl Message) {
+        self.event.details = FIELDS.of_request(request);
+    }
+
+    /// Records what only the reply tells: the id of a new key pair, or those of the messages that were shown.
+    pub(crate) fn add_reply(&mut self, reply: &impl Message) {
+        let ids = FIELDS.ids_in_reply(reply);
+        if !ids.is_empty() {
+            let details = format!("{} reply={}", self.event.details, ids.join(","));
+            details.trim_start().clone_into(&mut self.event.details);
+        }
     }
 }
 

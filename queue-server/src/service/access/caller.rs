@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tercet_machine::key_hash;
 use tercet_proto::queue::v1::NameScope;
-use tercet_queue_core::EncryptedSecret;
+use tercet_queue_core::{Creator, EncryptedSecret};
 use tercet_queue_directory::{KeyPair, Permission};
 use tercet_telemetry::AuditKind;
 
@@ -98,10 +98,13 @@ impl Caller {
             .map_or_else(|| self.name().to_owned(), |it| format!("{} as {}", it.subject, it.role))
     }
 
-    /// What a flow remembers of this caller; see [`tercet_queue_core::Flow::creator`].
-    pub(in crate::service) fn as_creator(&self) -> String {
-        let is_stored = self.key.as_ref().is_some_and(|key| !key.keys.is_fixed(&self.name));
-        if is_stored { self.name().to_owned() } else { String::new() }
+    /// What a flow or a key pair remembers of this caller. Refuses: `KeyWrong`.
+    pub(in crate::service) fn as_creator(&self) -> ServiceResult<Creator> {
+        let creator = self.with_pair(|pair| Creator {
+            credential: pair.id.clone(),
+            person: self.session().map_or(&pair.name, |session| &session.subject).clone(),
+        });
+        Ok(creator?.unwrap_or_default())
     }
 
     /// As [`Self::authorize`], without an error and an entry in the audit log.

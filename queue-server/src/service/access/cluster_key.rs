@@ -4,9 +4,11 @@
 //!  fingerprint of the key, 8 hex digits | Base64(nonce, 12 bytes | AES-256-GCM of the secret)
 //! ```
 //!
-//! The key is a file outside the data directory, so neither the disks nor a backup reveal a message or a
+//! The key is a file outside the data directory, so neither that nor a backup reveals a message or a
 //! secret. During a rotation the file has two lines, the old key and then the new one.
 
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::sync::LazyLock;
 
 use base64::Engine as _;
@@ -32,7 +34,6 @@ pub(crate) struct ClusterKeys(Vec<ClusterKey>);
 struct ClusterKey {
     fingerprint: String,
     cipher: LessSafeKey,
-    signing_seed: [u8; 32],
 }
 
 impl ClusterKey {
@@ -43,7 +44,6 @@ impl ClusterKey {
         Self {
             fingerprint: format!("{:.8x}", derive("fingerprint\n")),
             cipher: LessSafeKey::new(key),
-            signing_seed: derive("signing\n").into(),
         }
     }
 }
@@ -60,7 +60,15 @@ impl ClusterKeys {
         }
         let lines: Vec<&str> = text.split_whitespace().collect();
         if lines.is_empty() || lines.iter().any(|line| line.len() < MIN_KEY_CHARS) {
-            return invalid("it is not a cluster key; create one with: tercet key init");
+            return invalid("it is not a cluster key; create one with: openssl rand -hex 32");
+        }
+
+        if device_of(file) == device_of(&config.data) {
+            tracing::warn!(
+                file = %file.display(),
+                "the cluster key is on the same file system as the data, so a copy of that disk shows all messages; \
+                 see docs/operate/encryption.md"
+            );
         }
         Ok(Self::of(&lines))
     }
@@ -97,15 +105,16 @@ impl ClusterKeys {
         str::from_utf8(plain.ok()?).ok().map(str::to_owned)
     }
 
-    /// For each key, the secret from which the key for notifications of SNS is derived.
-    pub(crate) fn signing_seeds(&self) -> impl Iterator<Item = [u8; 32]> {
-        self.0.iter().map(|key| key.signing_seed)
-    }
-
     fn key_of<'a>(&self, secret: &'a EncryptedSecret) -> Option<(&LessSafeKey, &'a str)> {
         let text = secret.ciphertext();
         self.0.iter().find_map(|key| Some((&key.cipher, text.strip_prefix(&key.fingerprint)?)))
     }
+}
+
+/// The file system that has a path, or will have it.
+fn device_of(path: &Path) -> Option<u64> {
+    let path = std::path::absolute(path).ok()?;
+    path.ancestors().find_map(|folder| Some(folder.metadata().ok()?.dev()))
 }
 
 #[cfg(test)]

@@ -163,6 +163,16 @@ impl DataKeys {
         WrappedKey { id: *id, key: self.cluster_keys.encrypt(&const_hex::encode(secret)) }
     }
 
+    /// Seals a secret that is stored together with its data key, so that key need not be in use yet.
+    pub(crate) fn encrypt_under(
+        &self,
+        WrappedKey { id, key }: &WrappedKey,
+        text: &str,
+    ) -> Option<EncryptedSecret> {
+        let secret = const_hex::decode_to_array(self.cluster_keys.decrypt(key)?).ok()?;
+        Some(Sealer::new(DataKey { id: *id, secret }).encrypt(text))
+    }
+
     /// The id of the key that seals.
     pub(crate) fn current(&self) -> Option<u32> {
         self.sealer.borrow().as_ref().map(|sealer| sealer.key.id)

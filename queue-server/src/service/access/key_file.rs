@@ -9,8 +9,9 @@ use crate::service::access::key_ring::pair;
 
 /// Minimum length of the operator's secret.
 const MIN_SECRET_CHARS: usize = 16;
-/// The bits of a file mode that give access to users other than the owner.
-const GROUP_AND_OTHER_BITS: u32 = 0o077;
+/// The bits of a file mode that give access to all users. The group may read a key, as it does a credential of
+/// systemd and a mounted secret of Kubernetes.
+const OTHER_BITS: u32 = 0o007;
 
 /// Why a key file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -26,11 +27,11 @@ pub(crate) enum KeyFileError {
     Invalid { file: PathBuf, reason: &'static str },
 }
 
-/// Reads a file to which only its owner has access.
+/// Reads a file to which only its owner and its group have access.
 pub(super) fn read_private(file: &Path) -> Result<String, KeyFileError> {
     let unreadable = |error| KeyFileError::Unreadable { file: file.to_owned(), error };
     let mode = std::fs::metadata(file).map_err(unreadable)?.permissions().mode() & 0o777;
-    if mode & GROUP_AND_OTHER_BITS != 0 {
+    if mode & OTHER_BITS != 0 {
         return Err(KeyFileError::Exposed { file: file.to_owned(), mode });
     }
     std::fs::read_to_string(file).map_err(unreadable)
@@ -56,14 +57,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_operators_key_file_is_readable_by_its_owner_alone() {
+    fn an_operators_key_file_is_not_readable_by_all() {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         let file = folder.path().join("key");
         let good = "AKIDop 0123456789abcdef\n";
         let table = [
             (good, 0o600, true),
             (good, 0o400, true),
-            (good, 0o640, false),
+            (good, 0o440, true),
             (good, 0o604, false),
             ("AKIDop short", 0o600, false),
             ("op 0123456789abcdef", 0o600, false),

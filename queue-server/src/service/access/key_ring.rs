@@ -2,7 +2,7 @@
 //! every node has a copy of), the operator's pair from a file, and the well-known pair for local
 //! clusters.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::node::Node;
 use crate::service::access::caller::{Caller, Origin};
 use crate::service::access::cluster_key::LOCAL_CLUSTER_KEY;
 use crate::service::access::rate_limits::RateLimits;
-use crate::service::access::session::{Session, SessionCredentials};
+use crate::service::access::session::{Claims, Session, SessionCredentials};
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 
 /// How long the directory may take to store when key pairs were last used.
@@ -41,8 +41,8 @@ pub(crate) struct KeyRing {
     fixed: Vec<KeyPair>,
     rate_limits: RateLimits,
     accepts_any_key: bool,
-    /// The stored pairs that were used, and whose last recorded use is old.
-    used: Mutex<BTreeSet<String>>,
+    /// The stored pairs that were used, and whose last recorded use is old; and whether that was with a former secret.
+    used: Mutex<BTreeMap<String, bool>>,
     has_used: Notify,
 }
 
@@ -53,9 +53,9 @@ pub(crate) enum KeyError {
     Unknown,
     #[error("{}", ServiceRefusal::KeyWrong)]
     WrongSecret,
-    #[error("the key pair has expired; an operator can extend it with: tercet key update")]
+    #[error("the key pair has expired; ask an operator to extend it")]
     Expired,
-    #[error("the session has expired; assume the role again")]
+    #[error("the session has expired, or its role no longer trusts it; assume the role again")]
     SessionExpired,
     /// The node cannot read the directory, for example because it is starting. The pair may be valid.
     #[error("the node is not ready to check key pairs; retry")]
@@ -142,10 +142,6 @@ impl KeyRing {
         read.map_err(|_| KeyError::NotReady)?.ok_or(KeyError::Unknown)
     }
 
-    pub(super) fn is_fixed(&self, id: &str) -> bool {
-        self.fixed.iter().any(|pair| pair.id == id)
-    }
-
     /// Checks that a key pair has this id, or that it is the token of a session, before a body is read for it.
     pub(crate) fn check_id(&self, id: &str) -> Result<(), KeyError> {
         if Session::is_token(id) {
@@ -186,6 +182,7 @@ impl KeyRing {
         &self,
         role: &str,
         subject: &str,
+        claims: Claims,
         duration_s: u32,
     ) -> Result<SessionCredentials, KeyError> {
         let (stored, secret) =
@@ -195,6 +192,7 @@ impl KeyRing {
         let session = Session {
             role: role.to_owned(),
             subject: subject.to_owned(),
+            claims,
             key_id: format!("ASIA{:016X}", rand::random::<u64>()),
             expires_ms: now.plus(u64::from(duration_s) * 1_000).0,
         };
@@ -268,14 +266,26 @@ impl KeyRing {
             if session.is_some_and(|session| session.expires_ms <= now.0) {
                 return Err(KeyError::SessionExpired);
             }
-            let is_recorded =
-                pair.last_used.is_some_and(|used| now.since(used) < KEY_USE_INTERVAL_MS);
-            let is_stored = pair.created > TimestampMs(0);
-            if is_stored && !is_recorded && self.used.lock().insert(pair.id.clone()) {
-                self.has_used.notify_one();
+            if let Some((session, trust)) = session.zip(pair.trust.as_ref())
+                && !session.is_trusted_by(trust)
+            {
+                return Err(KeyError::SessionExpired);
             }
+
+            self.note_use(pair, *secret != pair.secret, now);
             Ok(inspect(pair))
         })?
+    }
+
+    fn note_use(&self, pair: &KeyPair, is_former: bool, now: TimestampMs) {
+        let last_used = if is_former { pair.former_last_used } else { pair.last_used };
+        let is_recorded = last_used.is_some_and(|used| now.since(used) < KEY_USE_INTERVAL_MS);
+        let is_stored = pair.created > TimestampMs(0);
+
+        if is_stored && !is_recorded {
+            *self.used.lock().entry(pair.id.clone()).or_default() |= is_former;
+            self.has_used.notify_one();
+        }
     }
 
     /// Writes a failed authentication to the audit log. An unknown id is left out, because it may be
@@ -290,6 +300,7 @@ impl KeyRing {
             address: origin.address,
             operation: "Authenticate".to_owned(),
             subject: origin.protocol.to_owned(),
+            details: String::new(),
             outcome: "refused",
             error: Some(error.to_owned()),
         };
@@ -300,15 +311,19 @@ impl KeyRing {
     pub(crate) async fn record_uses(self: Arc<Self>) {
         loop {
             self.has_used.notified().await;
-            let ids: Vec<String> = self.used.lock().iter().cloned().collect();
-            if let Some(directory) = self.node.as_ref().and_then(|node| node.directory()) {
-                let command = DirectoryCommand::Key(KeyCommand::RecordUse { ids: ids.clone() });
+            let used = self.used.lock().clone();
+            if !used.is_empty()
+                && let Some(directory) = self.node.as_ref().and_then(|node| node.directory())
+            {
+                let ids = used.keys().cloned().collect();
+                let with_former = used.keys().filter(|id| used[*id]).cloned().collect();
+                let command = DirectoryCommand::Key(KeyCommand::RecordUse { ids, with_former });
                 // After a failure, the next use is reported again.
                 let _ =
                     directory.propose_via_leader(RequestId::NONE, &command, RECORD_TIMEOUT).await;
             }
             tokio::time::sleep(USE_REPORT_PAUSE).await;
-            self.used.lock().retain(|id| ids.binary_search(id).is_err());
+            self.used.lock().retain(|id, is_former| used.get(id) != Some(is_former));
         }
     }
 }
@@ -341,7 +356,7 @@ mod tests {
     #[test]
     fn a_caller_needs_a_secret_that_is_valid_now() {
         let rotated = |id, until| KeyPair {
-            former: Some((pair(id, "old", Vec::new()).secret, TimestampMs(until))),
+            former: vec![(pair(id, "old", Vec::new()).secret, TimestampMs(until))],
             ..pair(id, "new", Vec::new())
         };
         let expired = KeyPair { expires: Some(TimestampMs(1)), ..pair("AKIDe", "new", Vec::new()) };

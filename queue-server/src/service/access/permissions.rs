@@ -107,7 +107,6 @@ pub(in crate::service) fn is_in_scope(scope: Option<&NameScope>, name: &str) -> 
 
 #[cfg(test)]
 mod tests {
-    use tercet_proto::admin::v1::RevokeKeyRequest;
     use tercet_proto::queue::v1::subscription::Endpoint;
     use tercet_proto::queue::v1::*;
     use tercet_queue_directory::Grant;
@@ -115,7 +114,6 @@ mod tests {
 
     use super::*;
     use crate::service::ServiceOperation as _;
-    use crate::service::access::audit_log::Audit;
     use crate::service::access::key_ring::pair;
 
     #[test]
@@ -171,35 +169,6 @@ mod tests {
         ] {
             let key = pair("AKIDx", "s", grants.clone());
             assert_eq!(both.check(&key).is_ok(), expected, "{grants:?}");
-        }
-    }
-
-    #[test]
-    fn an_audit_subject_holds_names_and_hosts_and_no_secret() {
-        let name = || "orders".to_owned();
-        let endpoint = Some(Endpoint::Url("https://user:secret@h/p".to_owned()));
-        let subscribe = SubscribeRequest {
-            topic: "news".to_owned(),
-            name: "all".to_owned(),
-            subscription: Some(Subscription { endpoint, ..Subscription::default() }),
-            request: None,
-        };
-        let redrive = |dry_run| StartRedriveRequest {
-            queue: name(),
-            dry_run,
-            ..StartRedriveRequest::default()
-        };
-        let table = [
-            (PurgeQueueRequest { queue: name(), request: None }.audit(), Some("orders")),
-            (GetQueueRequest { queue: name() }.audit(), None),
-            (SendRequest { queue: name(), ..SendRequest::default() }.audit(), None),
-            (RevokeKeyRequest { id: "AKIDx".to_owned() }.audit(), Some("key AKIDx")),
-            (subscribe.audit(), Some("all of news to https://h")),
-            (redrive(false).audit(), Some("orders to their sources")),
-            (redrive(true).audit(), None),
-        ];
-        for (audit, subject) in table {
-            assert_eq!(audit, subject.map(|subject| Audit::Change(subject.to_owned())));
         }
     }
 

@@ -1,5 +1,6 @@
 //! The sessions of roles. Nothing is stored for one: its token says all, and is signed with the secret of
-//! its role. So a session ends when it expires, and at once when its role is deleted or rotated.
+//! its role. So a session ends when it expires, and at once when its role is deleted, is rotated, or no longer
+//! trusts its holder.
 //!
 //! ```text
 //!  token  = "session." Base64(JSON of the session) "." Base64(HMAC(role's secret, "token" JSON))
@@ -9,15 +10,21 @@
 //! A client of SQS or SNS signs with the secret, and sends the token beside it. In the other protocols the
 //! token stands in place of a key's id.
 
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq as _;
+use tercet_queue_directory::Trust;
 
 const TOKEN_PREFIX: &str = "session.";
 /// Longer tokens are not decoded.
-const MAX_TOKEN_BYTES: usize = 2_048;
+const MAX_TOKEN_BYTES: usize = 4_096;
+
+/// The values of some claims of a token of OpenID Connect.
+pub(crate) type Claims = BTreeMap<String, Vec<String>>;
 
 /// What a token says.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -26,6 +33,8 @@ pub(crate) struct Session {
     pub(crate) role: String,
     /// The program or the person, as their issuer names them.
     pub(crate) subject: String,
+    /// What the trust of the role is compared with, at each call.
+    pub(crate) claims: Claims,
     /// The `AccessKeyId` that belongs to the token.
     pub(crate) key_id: String,
     /// Milliseconds since the Unix epoch.
@@ -40,6 +49,11 @@ pub(crate) struct SessionCredentials {
 }
 
 impl Session {
+    /// A shorter limit on sessions does not end this one. An SDK renews by the clock, and never after an error.
+    pub(super) fn is_trusted_by(&self, trust: &Trust) -> bool {
+        trust.admits(|claim| self.claims.get(claim).into_iter().flatten().map(String::as_str))
+    }
+
     /// Whether a text is meant as a token, and not as the id of a key pair.
     pub(crate) fn is_token(text: &str) -> bool {
         text.starts_with(TOKEN_PREFIX)
@@ -77,6 +91,7 @@ mod tests {
         let session = Session {
             role: "role/web".to_owned(),
             subject: "ann".to_owned(),
+            claims: Claims::new(),
             key_id: "ASIA1".to_owned(),
             expires_ms: 5,
         };

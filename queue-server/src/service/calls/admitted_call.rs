@@ -4,6 +4,7 @@
 use std::time::Instant;
 
 use tercet_net::InFlight;
+use tercet_proto::Message;
 use tercet_queue_directory::Permission;
 use tercet_telemetry::AuditKind;
 
@@ -68,13 +69,23 @@ impl<'a> AdmittedCall<'a> {
         }
     }
 
+    /// The queue or topic that the call is about.
+    pub(in crate::service) fn name(&self) -> &str {
+        self.access.as_ref().map_or("", |access| &access.name)
+    }
+
     /// Makes the call appear in the audit log, even if it is cancelled.
-    pub(in crate::service) fn audit(&mut self, audit: Audit) {
-        let (subject, kind) = match audit {
-            Audit::Change(subject) => (subject, AuditKind::Change),
-            Audit::Read(subject) => (subject, AuditKind::Read),
+    pub(in crate::service) fn audit(&mut self, audit: Audit, request: &impl Message) {
+        let kind = match audit {
+            Audit::Change => AuditKind::Change,
+            Audit::Read => AuditKind::Read,
         };
-        self.audit = Some(Box::new(AuditEntry::new(self.caller, self.operation, &subject, kind)));
+
+        let mut entry = AuditEntry::new(self.caller, self.operation, self.name(), kind);
+        if audit == Audit::Change {
+            entry.add_request(request);
+        }
+        self.audit = Some(Box::new(entry));
     }
 
     /// Ends the call, and returns the result that the caller gets.
@@ -92,10 +103,8 @@ impl<'a> AdmittedCall<'a> {
             O::add_public_ids(reply, cluster_id, &access.name);
         }
 
-        if let (Some(audit), Ok(reply)) = (&mut self.audit, &result)
-            && let Some(detail) = O::audit_detail(reply)
-        {
-            audit.add_detail(&detail);
+        if let (Some(audit), Ok(reply)) = (&mut self.audit, &result) {
+            audit.add_reply(reply);
         }
         self.finish(result.as_ref().err());
         result

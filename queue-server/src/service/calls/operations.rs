@@ -1,16 +1,17 @@
 //! The operations of the service, and how a protocol calls one. The table of calls implements them.
 
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tercet_proto::admin::v1::*;
 use tercet_proto::queue::v1::*;
 use tercet_proto::rpc::RequestMessage;
-use tercet_queue_core::NameKind;
+use tercet_queue_core::{NameKind, Refusal};
 use tercet_queue_directory::Permission;
 use tercet_telemetry::AuditKind;
 
 use super::request_ids::bind_request_id;
-use crate::service::Caller;
 use crate::service::access::audit_log::{Audit, AuditEntry};
+use crate::service::access::caller::{Caller, DEV_CALLER, Origin};
 use crate::service::access::permissions::{ALL, RequiredPermission};
 use crate::service::calls::admitted_call::AdmittedCall;
 use crate::service::cluster::backups;
@@ -18,6 +19,7 @@ use crate::service::error::{ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::direct_shard;
 use crate::service::leader::leader_call::LeaderCall;
 use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::queues::admin::create_queue;
 use crate::service::state::QueueService;
 
 /// A request that any protocol may make with [`QueueService::call`].
@@ -33,11 +35,6 @@ pub(crate) trait ServiceOperation: RequestMessage {
     /// The entry in the audit log. Administrative changes and looks at messages have one. Sends,
     /// receives and acknowledgements have none.
     fn audit(&self) -> Option<Audit> {
-        None
-    }
-
-    /// What only the reply tells, for the end of the audit entry's subject.
-    fn audit_detail(_reply: &Self::Reply) -> Option<String> {
         None
     }
 
@@ -84,8 +81,9 @@ impl QueueService {
         mut operation: O,
     ) -> ServiceResult<O::Reply> {
         let call = self.admit(caller, &mut operation)?;
+        let resets = self.prepare_poll::<O>(&call).await?;
         let result = operation.run(CallContext { service: self, caller }).await;
-        call.conclude::<O>(result)
+        call.conclude::<O>(self.hide_reset::<O>(resets, result))
     }
 
     /// As [`Self::call`], for clients that connect to the leaders of queues directly: a call to
@@ -96,6 +94,7 @@ impl QueueService {
         mut operation: O,
     ) -> ServiceResult<O::Reply> {
         let call = self.admit(caller, &mut operation)?;
+        let resets = self.prepare_poll::<O>(&call).await?;
         let result = match direct_shard(self, &operation) {
             Ok(Some(shard)) => match shard.led() {
                 Some(shard) => operation.run_at_leader(ShardLeader { service: self, shard }).await,
@@ -104,7 +103,56 @@ impl QueueService {
             Ok(None) => operation.run(CallContext { service: self, caller }).await,
             Err(error) => Err(error),
         };
-        call.conclude::<O>(result)
+        call.conclude::<O>(self.hide_reset::<O>(resets, result))
+    }
+
+    /// After a reset of the test server, a running worker finds its queue again. Returns the number of resets.
+    async fn prepare_poll<O: ServiceOperation>(
+        &self,
+        call: &AdmittedCall<'_>,
+    ) -> ServiceResult<u64> {
+        if !O::IS_POLL || self.resets().count() == 0 {
+            return Ok(0);
+        }
+
+        let resets = self.resets().wait_until_done().await;
+        self.restore_after_reset(call.name()).await?;
+        Ok(resets)
+    }
+
+    /// A poll whose queue a reset has deleted ends empty.
+    fn hide_reset<O: ServiceOperation>(
+        &self,
+        resets: u64,
+        result: ServiceResult<O::Reply>,
+    ) -> ServiceResult<O::Reply> {
+        match result {
+            Err(_) if O::IS_POLL && self.resets().count() != resets => Ok(O::Reply::default()),
+            result => result,
+        }
+    }
+
+    /// Creates a queue again that had consumers before a reset. A worker that has made its own queue, as Celery
+    /// does, would not survive its absence.
+    pub(crate) fn restore_after_reset<'a>(
+        &'a self,
+        queue: &'a str,
+    ) -> BoxFuture<'a, ServiceResult<()>> {
+        Box::pin(async move {
+            // Other calls wait until the queue exists.
+            let mut consumed = self.resets().consumed_queues.lock().await;
+            let Some(attributes) = consumed.on_use(queue) else { return Ok(()) };
+
+            let request = CreateQueueRequest {
+                request: None,
+                queue: queue.to_owned(),
+                attributes: Some(attributes),
+            };
+            match create_queue(self, request, &Caller::keyless(DEV_CALLER, Origin::LOCAL)).await {
+                Err(error) if !error.is_refusal(Refusal::QueueExists) => Err(error),
+                _ => Ok(()),
+            }
+        })
     }
 
     /// As [`Self::call`], for a backup, which has a stream in place of a reply.
@@ -117,7 +165,7 @@ impl QueueService {
         let mut call = AdmittedCall::admit(self, caller, "BackupRequest", &permission)?;
         // A comparison of replicas is not a backup, so it is not audited.
         if !request.hash_only {
-            call.audit(Audit::Change(format!("shard {}", request.shard)));
+            call.audit(Audit::Change, &request);
         }
         let parts = backups::backup(self, request).await;
         call.finish(parts.as_ref().err());
@@ -177,12 +225,12 @@ impl QueueService {
         for ((permission, name), kind) in needed.list().iter().zip(kinds) {
             self.check_transport(caller, O::NAME, kind, *permission, name)?;
             // Whoever sees a body receives it.
-            if matches!(audit, Some(Audit::Read(_))) {
+            if audit == Some(Audit::Read) {
                 self.check_transport(caller, O::NAME, kind, Permission::Receive, name)?;
             }
         }
         if let Some(audit) = audit {
-            call.audit(audit);
+            call.audit(audit, &*operation);
         }
         if O::HAS_REQUEST_ID {
             bind_request_id(operation, caller.session_owner(), |it| {

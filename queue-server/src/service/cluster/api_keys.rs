@@ -9,11 +9,13 @@ use rand::Rng as _;
 use rand::distr::Alphanumeric;
 use tercet_machine::TimestampMs;
 use tercet_proto::admin::v1::*;
-use tercet_proto::admin::v1::{UpdateKeyReply, UpdateKeyRequest};
 use tercet_queue_directory::{
-    DirectoryCommand, DirectoryReply, Grant, KeyCommand, KeyPair, Permission, ROLE_PREFIX,
+    DirectoryCommand, DirectoryReply, Grant, KeyCommand, KeyPair, KeyRefusal, Permission,
+    ROLE_PREFIX, Trust as StoredTrust,
 };
 
+use crate::service::Caller;
+use crate::service::cluster::flow_choice::{apply_choice, could_make};
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::parts::router::{DIRECTORY_TIMEOUT, unexpected_reply};
 use crate::service::queues::lists::{page, page_limit};
@@ -29,6 +31,7 @@ const DEFAULT_SESSION_S: u32 = 3_600;
 pub(in crate::service) async fn create_key(
     service: &QueueService,
     call: CreateKeyRequest,
+    caller: &Caller,
 ) -> ServiceResult<CreateKeyReply> {
     let (id, secret) = (format!("AKID{}", random_text()), random_text());
     change_key(
@@ -39,6 +42,7 @@ pub(in crate::service) async fn create_key(
             grants: from_wire_grants(call.grants),
             name: call.name,
             expires: (call.expires_ms > 0).then_some(TimestampMs(call.expires_ms)),
+            by: caller.as_creator()?,
         },
     )
     .await?;
@@ -49,27 +53,27 @@ pub(in crate::service) async fn create_key(
 pub(in crate::service) async fn create_role(
     service: &QueueService,
     CreateRoleRequest { name, trust, grants }: CreateRoleRequest,
+    caller: &Caller,
 ) -> ServiceResult<CreateRoleReply> {
-    let Trust { issuer, audience, claim, subject, max_session_s } = trust.unwrap_or_default();
-    if !service.node().oidc_issuers.contains(&issuer) {
-        return Err(ServiceRefusal::RoleInvalid.because(format!(
-            "the nodes trust {:?}, and not {issuer:.255?}; start them with --oidc-issuer URL",
-            service.node().oidc_issuers
-        )));
-    }
-    let trust = tercet_queue_directory::Trust {
-        issuer,
-        audience,
-        claim: if claim.is_empty() { "sub".to_owned() } else { claim },
-        subject,
-        max_session_s: if max_session_s == 0 { DEFAULT_SESSION_S } else { max_session_s },
+    let defaults = StoredTrust {
+        claim: "sub".to_owned(),
+        max_session_s: DEFAULT_SESSION_S,
+        ..Default::default()
     };
+    let trust = changed_trust(service, defaults, trust.unwrap_or_default())?;
+
     let id = format!("{ROLE_PREFIX}{name}");
     let arn = format!("arn:aws:iam::{ACCOUNT}:{id}");
     let secret = service.node().data_keys.sealer().await?.encrypt(&random_text());
     change_key(
         service,
-        KeyCommand::CreateRole { id, secret, grants: from_wire_grants(grants), trust },
+        KeyCommand::CreateRole {
+            id,
+            secret,
+            grants: from_wire_grants(grants),
+            trust,
+            by: caller.as_creator()?,
+        },
     )
     .await?;
     Ok(CreateRoleReply { arn })
@@ -92,20 +96,38 @@ pub(in crate::service) async fn list_keys(
 pub(in crate::service) async fn rotate_key(
     service: &QueueService,
     call: RotateKeyRequest,
+    caller: &Caller,
 ) -> ServiceResult<RotateKeyReply> {
     let RotateKeyRequest { id, overlap_ms } = call;
     let secret = random_text();
     let stored_secret = service.node().data_keys.sealer().await?.encrypt(&secret);
     let is_role = id.starts_with(ROLE_PREFIX);
-    change_key(service, KeyCommand::Rotate { id, secret: stored_secret, overlap_ms }).await?;
+    change_key(
+        service,
+        KeyCommand::Rotate { id, secret: stored_secret, overlap_ms, by: caller.as_creator()? },
+    )
+    .await?;
     Ok(RotateKeyReply { secret: if is_role { String::new() } else { secret } })
 }
 
 pub(in crate::service) async fn grant_key(
     service: &QueueService,
     call: GrantKeyRequest,
+    caller: &Caller,
 ) -> ServiceResult<GrantKeyReply> {
-    change_key(service, KeyCommand::Grant { id: call.id, grants: from_wire_grants(call.grants) })
+    let choice = call.flows();
+    let grants = from_wire_grants(call.grants);
+    let before = find_key(service, &call.id).await?;
+    let mut after = before.clone();
+    after.regrant(grants.clone())?;
+
+    if !after.includes(&before) {
+        apply_choice(service, &call.id, choice, |flow| {
+            could_make(&before, flow) && !could_make(&after, flow)
+        })
+        .await?;
+    }
+    change_key(service, KeyCommand::Grant { id: call.id, grants, by: caller.as_creator()? })
         .await?;
     Ok(GrantKeyReply {})
 }
@@ -113,9 +135,18 @@ pub(in crate::service) async fn grant_key(
 pub(in crate::service) async fn update_key(
     service: &QueueService,
     UpdateKeyRequest { id, name, expires_ms }: UpdateKeyRequest,
+    caller: &Caller,
 ) -> ServiceResult<UpdateKeyReply> {
-    change_key(service, KeyCommand::Update { id, name, expires: expires_ms.map(TimestampMs) })
-        .await?;
+    change_key(
+        service,
+        KeyCommand::Update {
+            id,
+            name,
+            expires: expires_ms.map(TimestampMs),
+            by: caller.as_creator()?,
+        },
+    )
+    .await?;
     Ok(UpdateKeyReply {})
 }
 
@@ -123,16 +154,69 @@ pub(in crate::service) async fn revoke_key(
     service: &QueueService,
     call: RevokeKeyRequest,
 ) -> ServiceResult<RevokeKeyReply> {
+    find_key(service, &call.id).await?;
+    apply_choice(service, &call.id, call.flows(), |_| true).await?;
     change_key(service, KeyCommand::Revoke { id: call.id }).await?;
     Ok(RevokeKeyReply {})
 }
 
-pub(in crate::service) async fn hand_over(
+/// Refuses: `RoleInvalid`, `KeyMissing`, `FlowsUndecided`.
+pub(in crate::service) async fn update_role(
     service: &QueueService,
-    HandOverRequest { from, to }: HandOverRequest,
-) -> ServiceResult<HandOverReply> {
-    change_key(service, KeyCommand::HandOver { from, to }).await?;
-    Ok(HandOverReply {})
+    call: UpdateRoleRequest,
+    caller: &Caller,
+) -> ServiceResult<UpdateRoleReply> {
+    let id = format!("{ROLE_PREFIX}{}", call.name);
+    let choice = call.flows();
+    let before = find_key(service, &id).await?.trust.unwrap_or_default();
+    let trust = changed_trust(service, before.clone(), call.trust.unwrap_or_default())?;
+
+    if !trust.includes(&before) {
+        apply_choice(service, &id, choice, |_| true).await?;
+    }
+    change_key(service, KeyCommand::SetTrust { id, trust, by: caller.as_creator()? }).await?;
+    Ok(UpdateRoleReply {})
+}
+
+/// `trust` with the fields that are set in `changes`. Refuses: `RoleInvalid`.
+fn changed_trust(
+    service: &QueueService,
+    mut trust: StoredTrust,
+    changes: Trust,
+) -> ServiceResult<StoredTrust> {
+    for (field, value) in [
+        (&mut trust.issuer, changes.issuer),
+        (&mut trust.audience, changes.audience),
+        (&mut trust.claim, changes.claim),
+        (&mut trust.subject, changes.subject),
+    ] {
+        if !value.is_empty() {
+            *field = value;
+        }
+    }
+    if changes.max_session_s > 0 {
+        trust.max_session_s = changes.max_session_s;
+    }
+
+    let known = &service.node().oidc_issuers;
+    if !known.contains(&trust.issuer) {
+        return Err(ServiceRefusal::RoleInvalid.because(format!(
+            "the nodes trust {known:?}, and not {:.255?}; start them with --oidc-issuer URL",
+            trust.issuer
+        )));
+    }
+    if !trust.is_valid() {
+        return Err(ServiceRefusal::RoleInvalid.into());
+    }
+    Ok(trust)
+}
+
+/// Refuses: `KeyMissing`.
+async fn find_key(service: &QueueService, id: &str) -> ServiceResult<KeyPair> {
+    let directory = service.router().directory()?;
+    let pair =
+        directory.read_via_leader(DIRECTORY_TIMEOUT, |view| view.machine.key_pair(id).cloned());
+    Ok(pair.await.map_err(ServiceError::not_applied)?.ok_or(KeyRefusal::KeyMissing)?)
 }
 
 async fn change_key(service: &QueueService, command: KeyCommand) -> ServiceResult<()> {
@@ -184,6 +268,9 @@ fn to_wire_key(pair: &KeyPair) -> Key {
         created_ms: pair.created.0,
         rotated_ms: pair.rotated.0,
         name: pair.name.clone(),
+        creator: pair.creator.credential.clone(),
+        creator_person: pair.creator.person.clone(),
+        changed_by: pair.changed_by.clone(),
         expires_ms: pair.expires.map_or(0, |expires| expires.0),
         last_used_ms: pair.last_used.map_or(0, |used| used.0),
         trust: pair.trust.clone().map(|it| Trust {

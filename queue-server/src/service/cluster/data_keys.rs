@@ -22,6 +22,7 @@ use crate::service::cluster::nodes::statuses;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::parts::router::{DIRECTORY_TIMEOUT, unexpected_reply};
 use crate::service::state::QueueService;
+use crate::sns::Signer;
 
 /// The file in the data directory. Each line has the id of a key, a space, and the wrapped key.
 const FILE: &str = "data-keys";
@@ -71,11 +72,21 @@ impl DataKeyKeeper {
             }
         };
         let mut applied = directory.applied_index();
+        let mut wants_signer = self.node.notifier.keys.is_wanted();
         loop {
             applied.mark_unchanged();
+            if *wants_signer.borrow_and_update()
+                && let Err(error) = self.add_signing_key(&directory).await
+            {
+                tracing::warn!(%error, "cannot store the key that signs notifications");
+            }
+
             match self.synchronize(&directory).await {
-                Ok(Ok(())) if applied.changed().await.is_err() => std::future::pending().await,
-                Ok(Ok(())) => {}
+                Ok(Ok(())) => tokio::select! {
+                    biased;
+                    Ok(()) = applied.changed() => {}
+                    _ = wants_signer.changed() => {}
+                },
                 Ok(Err(wrong)) => return wrong,
                 Err(error) => {
                     tracing::debug!(%error, "cannot check the data keys; retrying");
@@ -83,6 +94,25 @@ impl DataKeyKeeper {
                 }
             }
         }
+    }
+
+    /// Does nothing if the directory has one, or if another node is faster.
+    async fn add_signing_key(&self, directory: &RaftGroup<DirectoryMachine>) -> ServiceResult<()> {
+        if directory.with_machine(|it| it.data_keys().signing_key.is_some())? {
+            return Ok(());
+        }
+
+        let read =
+            directory.read_via_leader(DIRECTORY_TIMEOUT, |it| it.machine.data_keys().clone());
+        let mut stored = read.await?;
+        if stored.signing_key.is_none()
+            && let Some(data_key) = stored.keys.last()
+        {
+            stored.signing_key = Some(new_signing_key(&self.node, data_key).await?);
+            let command = DirectoryCommand::SetDataKeys(stored);
+            directory.propose_via_leader(RequestId::NONE, &command, DIRECTORY_TIMEOUT).await?;
+        }
+        Ok(())
     }
 
     async fn synchronize(
@@ -126,11 +156,14 @@ impl DataKeyKeeper {
         {
             tracing::warn!(%error, "cannot save the data keys; the directory has them");
         }
-        let Some(WrappedKey { id: newest, key }) = stored.keys.last().cloned() else { return };
-        // Each node has the cluster key that wraps, and so can serve its certificate.
-        let fingerprints = self.node.data_keys.cluster_keys().fingerprints();
-        let wrapping = fingerprints.iter().position(|it| key.ciphertext().starts_with(it));
-        self.node.notifier.sign_with(wrapping.unwrap_or_default());
+
+        let signing_key =
+            stored.signing_key.as_ref().and_then(|it| self.node.data_keys.decrypt(it));
+        if let Some(signer) = signing_key.as_deref().and_then(Signer::of) {
+            self.node.notifier.keys.set(signer);
+        }
+
+        let Some(&WrappedKey { id: newest, .. }) = stored.keys.last() else { return };
         match self.node.data_keys.current() {
             None => self.node.data_keys.activate(newest),
             Some(current) if current == newest => {}
@@ -144,6 +177,13 @@ impl DataKeyKeeper {
             }
         }
     }
+}
+
+/// A new key for the notifications of SNS, sealed under `data_key`.
+async fn new_signing_key(node: &Node, data_key: &WrappedKey) -> ServiceResult<EncryptedSecret> {
+    let key = node.pool.run("", Signer::generate_key).await;
+    let sealed = key.and_then(|key| node.data_keys.encrypt_under(data_key, &key));
+    sealed.ok_or_else(|| ServiceError::not_applied("cannot generate a signing key"))
 }
 
 fn parse_line(line: &str) -> Option<WrappedKey> {
@@ -187,13 +227,25 @@ pub(in crate::service) async fn rotate_data_key(
             key.clone_from(again);
         }
     }
-    stored.keys.push(keys.generate());
+
+    let newest = keys.generate();
+    // Whoever has the former cluster key may have the signing key too.
+    if changes_cluster_key && stored.signing_key.is_some() {
+        stored.signing_key = Some(new_signing_key(service.node(), &newest).await?);
+    }
+    stored.keys.push(newest);
+
     let data_keys = u32::try_from(stored.keys.len()).unwrap_or(u32::MAX);
     match service.router().propose(DirectoryCommand::SetDataKeys(stored)).await? {
         DirectoryReply::Done(result) => result?,
         other => return Err(unexpected_reply(&other)),
     }
-    Ok(RotateDataKeyReply { data_keys, cluster_key, cluster_key_changed: changes_cluster_key })
+    Ok(RotateDataKeyReply {
+        data_keys,
+        cluster_key,
+        cluster_key_changed: changes_cluster_key,
+        active_in_ms: ACTIVATION_DELAY.as_secs() * 1_000,
+    })
 }
 
 /// A node without the cluster key would stop. Refuses: `ClusterKeyMissing`.

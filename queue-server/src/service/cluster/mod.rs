@@ -3,6 +3,7 @@
 pub(super) mod api_keys;
 pub(super) mod backups;
 pub(super) mod data_keys;
+mod flow_choice;
 pub(super) mod nodes;
 pub(crate) mod overview;
 pub(crate) mod problems;

@@ -3,20 +3,16 @@
 //! example because their dead-letter queue is full.
 
 use tercet_proto::admin::v1::QueueOverview;
-use tercet_proto::queue::v1::Inflow;
-use tercet_queue_core::BlockedReason;
 use tercet_queue_core::{BlockedMessages, QueueId, QueueMachine};
 use tercet_replica::RaftGroup;
 
 use crate::node::Node;
-use crate::service::access::flows::Rights;
-use crate::service::topics::inflows;
 
 /// The limit of lines in one reply.
 const MAX_BLOCKED_LINES: usize = 100;
 
 /// The blocked messages in the shards that this node leads, with one line for each queue or
-/// subscription. The longest blocked comes first, and suspended flows come last.
+/// subscription. The longest blocked comes first.
 pub(crate) fn blocked(node: &Node) -> Vec<String> {
     let led_shards = node.shards().into_iter().filter(RaftGroup::is_leader);
     let read = |shard: RaftGroup<QueueMachine>| {
@@ -28,32 +24,12 @@ pub(crate) fn blocked(node: &Node) -> Vec<String> {
             entries.into_iter().map(move |entry| (now.since(entry.since), entry))
         })
         .collect();
-    by_age.retain(|(_, blocked)| blocked.reason != BlockedReason::RightEnded);
     by_age.sort_by_key(|(age_ms, _)| std::cmp::Reverse(*age_ms));
     by_age
         .iter()
         .take(MAX_BLOCKED_LINES)
         .map(|(age_ms, blocked)| describe_blocked(*age_ms, blocked))
-        .chain(suspended(node).into_iter().take(MAX_BLOCKED_LINES))
         .collect()
-}
-
-/// A line for each flow that waits for a permission of its creator, whether or not it has messages.
-fn suspended(node: &Node) -> Vec<String> {
-    let rights = Rights::of(node);
-    let mut lines = Vec::new();
-    for shard in node.shards().into_iter().filter(RaftGroup::is_leader) {
-        let read = shard.read_stale(|view| {
-            let suspended = inflows::suspended(view.machine, rights).take(MAX_BLOCKED_LINES);
-            suspended.map(|flow| describe_suspended(&flow)).collect::<Vec<_>>()
-        });
-        lines.extend(read.unwrap_or_default());
-    }
-    lines
-}
-
-fn describe_suspended(Inflow { source, brings, creator, .. }: &Inflow) -> String {
-    format!("{source} ({brings}, set up by {creator}): {}", BlockedReason::RightEnded)
 }
 
 fn describe_blocked(age_ms: u64, blocked: &BlockedMessages) -> String {

@@ -53,7 +53,7 @@ pub(crate) fn filter(wire: &wire::MessageFilter) -> SearchFilter {
 pub(crate) fn redrive_options(
     call: &wire::StartRedriveRequest,
     to: Option<QueueAddress>,
-    creator: String,
+    creator: tercet_queue_core::Creator,
 ) -> Result<RedriveOptions, Refusal> {
     let conditions = call.filter.clone().unwrap_or_default();
     if !conditions.body_contains.is_empty() || conditions.arrived_from_ms > 0 {

@@ -312,6 +312,7 @@ pub(crate) fn changes(wire: &wire::QueueAttributes) -> Result<AttributeChanges, 
         overrides: Vec::new(),
         removed_overrides: Vec::new(),
         dead_letter_creator: None,
+        is_flow_paused: None,
     })
 }
 

@@ -238,6 +238,8 @@ pub(crate) fn subscription_changes(
         state,
         sealed_url: None,
         creator: None,
+        guest_team: None,
+        changed_by: None,
     }
 }
 
@@ -295,7 +297,9 @@ pub(crate) fn subscription(status: SubscriptionStatus) -> wire::GetSubscriptionR
         waiting: counts.visible + counts.leased + counts.delayed,
         given_up: status.totals.given_up + status.totals.expired + status.totals.dead_lettered,
         blocked,
-        creator: attributes.creator,
+        creator: attributes.creator.credential,
+        guest_team: attributes.guest_team.unwrap_or_default(),
+        paused: status.is_paused,
         counters: Some(counters(&counts, &status.totals)),
         ..wire::GetSubscriptionReply::default()
     }

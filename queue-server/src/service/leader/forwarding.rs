@@ -18,11 +18,15 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use tercet_machine::ShardId;
 use tercet_proto::queue::v1 as wire;
+use tercet_proto::rpc::RequestMessage;
 use tercet_queue_core::{NameKind, Refusal};
 use tercet_replica::{ErrorClass, Leader, LeaderMessage, LeaderRequest, NoResponse, Retries};
 use tokio::time::sleep;
 
+use crate::service::access::author::Author;
+use crate::service::access::caller::Caller;
 use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::leader::leader_call::WithAuthor;
 use crate::service::leader::leader_call::{AnyCall, AnyReply, LeaderCall};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::leader::shard_leader::moved_to;
@@ -279,6 +283,19 @@ pub(in crate::service) async fn confirm_missing(
         Err(error) if !error.is_missing() => error,
         Ok(_) | Err(_) => missing,
     }
+}
+
+/// As [`at_leader`], for a call that makes or changes a flow.
+pub(in crate::service) async fn at_leader_as<C: RequestMessage>(
+    service: &QueueService,
+    caller: &Caller,
+    call: C,
+) -> ServiceResult<C::Reply>
+where
+    WithAuthor<C>: LeaderCall<Reply = C::Reply>,
+{
+    let author = Author::of(caller, &service.node().quotas.teams())?;
+    at_leader(service, WithAuthor { call, author }).await
 }
 
 /// Calls the leader of every shard of queues. Fails if any of these calls fails.

@@ -13,9 +13,10 @@ use tercet_proto::queue::v1::RequestId;
 use tercet_proto::rpc::RequestMessage;
 use tercet_queue_core::NameKind;
 
+use crate::service::access::author::Author;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::parts::peer_calls::encode_call;
-use crate::service::{Caller, ServiceError, ServiceResult};
+use crate::service::{ServiceError, ServiceResult};
 use tercet_machine::ShardId;
 
 /// The future of the reply to a request of type `R`. Without the box, each caller's future would be
@@ -123,21 +124,14 @@ impl AnyReply {
 /// A call with who has made it, for a flow to remember. Only nodes send it.
 #[derive(Clone, PartialEq, prost::Message)]
 #[prost(skip_debug)]
-pub(in crate::service) struct WithCreator<C: Message + Default> {
+pub(in crate::service) struct WithAuthor<C: Message + Default> {
     #[prost(message, required, tag = "1")]
     pub(in crate::service) call: C,
-    /// See [`tercet_queue_core::Flow::creator`].
-    #[prost(string, tag = "2")]
-    pub(in crate::service) creator: String,
+    #[prost(message, required, tag = "2")]
+    pub(in crate::service) author: Author,
 }
 
-impl<C: Message + Default> WithCreator<C> {
-    pub(in crate::service) fn of(caller: &Caller, call: C) -> Self {
-        Self { call, creator: caller.as_creator() }
-    }
-}
-
-impl<C: RequestMessage> RequestMessage for WithCreator<C> {
+impl<C: RequestMessage> RequestMessage for WithAuthor<C> {
     type Reply = C::Reply;
 
     const NAME: &'static str = C::NAME;

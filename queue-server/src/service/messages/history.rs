@@ -24,8 +24,9 @@ use crate::service::access::permissions::is_in_scope;
 use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten};
 use crate::service::leader::forwarding::REWIND_TIMEOUT;
+use crate::service::leader::forwarding::at_leader_as;
 use crate::service::leader::forwarding::{at_leader, in_shard};
-use crate::service::leader::leader_call::WithCreator;
+use crate::service::leader::leader_call::WithAuthor;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::queues::admin::address_of;
 use crate::service::queues::inspection::wait_texts;
@@ -325,17 +326,17 @@ pub(in crate::service) async fn start_redrive(
             .map(|source| (Permission::Send, source.as_str()));
         caller.authorize("StartRedrive", &RequiredPermission::All(needed.collect()))?;
     }
-    at_leader(service, WithCreator::of(caller, call)).await
+    at_leader_as(service, caller, call).await
 }
 
 pub(in crate::service) async fn start_redrive_in(
     leader: ShardLeader<'_>,
-    WithCreator { call, creator }: WithCreator<StartRedriveRequest>,
+    WithAuthor { call, author }: WithAuthor<StartRedriveRequest>,
 ) -> ServiceResult<StartRedriveReply> {
     let service = leader.service;
     let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
     let target = address_of(service, &call.target).await?;
-    let options = convert::redrive_options(&call, target, creator)?;
+    let options = convert::redrive_options(&call, target, author.creator())?;
     let command = Command::Topic(TopicCommand::Redrive { queue, options });
     leader.propose_change(request, &command).await?;
     Ok(StartRedriveReply {})

@@ -111,6 +111,10 @@ async fn wrap(
         cancel_token: None,
         server_url: reader.server_url.clone(),
     };
+    if !node.notifier.can_sign(&notification).await {
+        return Err(ServiceError::unknown("the node has not got the signing key yet"));
+    }
+
     let signature = match node.notifier.signature_input(&notification) {
         Some(input) => {
             let fetch = fetch_signature(service, published.topic, reader.queue, &input);
@@ -131,7 +135,7 @@ async fn fetch_signature(
     input: &SignatureInput,
 ) -> Option<Bytes> {
     let node = service.node();
-    let certificate = node.notifier.certificate_file(input).to_owned();
+    let certificate = input.certificate.clone();
     let request = SignRequest { topic, certificate, hash: input.hash.clone() };
     match timeout(FETCH_TIMEOUT, Box::pin(at_leader(service, request))).await {
         // A slice would keep the buffer of the connection in the cache.
@@ -145,11 +149,14 @@ pub(in crate::service) async fn sign_in(
     call: SignRequest,
 ) -> ServiceResult<Bytes> {
     let node = leader.service.node();
-    let input = node.notifier.requested_input(&call.certificate, &call.hash);
-    let input = input.ok_or_else(|| ServiceError::not_applied("the node lacks the cluster key"))?;
+    // A slice would keep the buffer of the connection in the cache.
+    let hash = Bytes::copy_from_slice(&call.hash);
+    let input = SignatureInput { certificate: call.certificate, hash };
     let signature =
         node.notifier.sign_unless_busy(&node.quotas.party_of(&call.topic), &input).await;
-    signature.ok_or_else(|| ServiceError::not_applied("too many signatures wait"))
+    signature.ok_or_else(|| {
+        ServiceError::not_applied("too many signatures wait, or the node lacks the key")
+    })
 }
 
 /// A message that was just published.

@@ -13,18 +13,17 @@ use tercet_proto::controls::{DELIVER_AT, UNIQUE_MODE};
 use tercet_proto::queue::v1::{self as wire, *};
 use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::{
-    BlockedReason, Command, NewMessage, QueueId, QueueMachine, Refusal, Reply, Schedule,
-    ScheduleRun, UniqueMode, is_fifo,
+    Command, NewMessage, QueueId, QueueMachine, Refusal, Reply, Schedule, ScheduleRun, UniqueMode,
+    is_fifo,
 };
 use tercet_replica::RaftGroup;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::service::access::data_keys::NO_DATA_KEY;
-use crate::service::access::flows::Rights;
 use crate::service::convert::{new_message, stored_body};
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, ensure_honoured};
-use crate::service::leader::leader_call::WithCreator;
+use crate::service::leader::leader_call::WithAuthor;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::cron::{due_after, timestamp};
 use crate::service::parts::matchers::run_on;
@@ -84,7 +83,7 @@ fn message_for(
 
 pub(in crate::service) async fn put_schedule_in(
     leader: ShardLeader<'_>,
-    WithCreator { call, creator }: WithCreator<PutScheduleRequest>,
+    WithAuthor { call, author }: WithAuthor<PutScheduleRequest>,
 ) -> ServiceResult<PutScheduleReply> {
     let shard = leader.shard;
     let mut given = call.schedule.ok_or(ServiceRefusal::ValueMissing)?;
@@ -116,7 +115,7 @@ pub(in crate::service) async fn put_schedule_in(
         skips_next: false,
         is_paused: false,
         sealed_size: None,
-        creator,
+        creator: author.creator(),
     };
     let command = Command::PutSchedule { queue, schedule };
     command.check_sizes()?;
@@ -138,8 +137,6 @@ pub(in crate::service) async fn list_schedules_in(
             schedule: Some(wire_schedule(leader.service, schedule)?),
             next_ms: schedule.next.filter(|_| !schedule.is_paused).map_or(0, |time| time.0),
             paused: schedule.is_paused,
-            suspended: !Rights::of(leader.service.node())
-                .allow_schedule(&schedule.creator, &call.queue),
             last_ms: schedule.last.map_or(0, |time| time.0),
         })
     };
@@ -349,9 +346,6 @@ impl ScheduleRunner {
     async fn send(&self, schedule: &Schedule, now: TimestampMs) -> ServiceResult<()> {
         let Self { service, shard, queue, name } = self;
         shard.check_disk_space().map_err(ServiceError::not_applied)?;
-        if !Rights::of(service.node()).allow_schedule(&schedule.creator, name) {
-            return Err(ServiceRefusal::PermissionDenied.because(BlockedReason::RightEnded));
-        }
         let due = schedule.next.ok_or(Refusal::ScheduleNotDue)?;
         let after = due.max(TimestampMs(now.0.saturating_sub(MAX_CATCH_UP_MS)));
         let definition = wire_schedule(service, schedule)?;

@@ -196,11 +196,14 @@ impl LoadShedder {
         by_caller.entry(caller.to_owned()).or_insert(load).begin()
     }
 
-    /// The team of a key pair's first grant. A caller without one counts as a team.
+    /// The team of a key pair's first grant for messages. A caller without one counts as a team.
     fn team_of(&self, caller: &Caller) -> String {
         let teams = self.quotas.teams();
         let team = caller.with_pair(|pair| {
-            pair.patterns(Permission::Read).find_map(|pattern| teams.of(pattern)).map(str::to_owned)
+            pair.patterns(Permission::Receive)
+                .chain(pair.patterns(Permission::Send))
+                .find_map(|pattern| teams.of(pattern))
+                .map(str::to_owned)
         });
         team.ok().flatten().flatten().unwrap_or_else(|| caller.name().to_owned())
     }

@@ -60,7 +60,13 @@ impl Matchers {
             return Ok(matches);
         }
         let messages = messages.to_vec();
-        run_on(&self.pool, party, move || matcher.find_matches(&messages, MAX_FILTER_STEPS)).await
+        // The other work of the publisher's team must not wait for the filters of its guests.
+        let party =
+            if matcher.has_guests() { &format!("{party} and its subscribers") } else { party };
+        run_on(&self.pool, party, move || {
+            matcher.find_matches_with_own_steps(&messages, MAX_FILTER_STEPS)
+        })
+        .await
     }
 
     /// Makes changes of the topic's subscriptions wait. A publish that was overtaken by one calls this

@@ -1,4 +1,4 @@
-//! The leader's part in the ticks of a shard: teams take turns, and flows need permissions and room in
+//! The leader's part in the ticks of a shard: teams take turns, and flows need room in
 //! their quotas. The state machine knows no teams, no quotas and no keys.
 
 use std::sync::Arc;
@@ -7,21 +7,16 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tercet_machine::{RowSource, StoreFailure, TimestampMs};
 use tercet_queue_core::limits::{MESSAGE_OVERHEAD_BYTES, SEAL_BYTES};
-use tercet_queue_core::{
-    Command, Flow, MessageVolume, QueueMachine, RedriveOptions, TeamTurns, TickPolicy,
-};
-use tercet_queue_directory::DirectoryMachine;
-use tercet_replica::{RaftGroup, Replicas, TimerSource};
+use tercet_queue_core::{Command, MessageVolume, QueueMachine, TeamTurns, TickPolicy};
+use tercet_replica::{Replicas, TimerSource};
 
 use crate::service::access::data_keys::DataKeys;
-use crate::service::access::flows::Rights;
 use crate::service::parts::quotas::Quotas;
 
 /// The ticks of one shard.
 struct TickTurns {
     quotas: Arc<Quotas>,
     data_keys: Arc<DataKeys>,
-    directory: Option<RaftGroup<DirectoryMachine>>,
     turns: Mutex<TeamTurns>,
     /// The turns after the tick that was found last.
     next_turns: Mutex<TeamTurns>,
@@ -51,14 +46,6 @@ impl TickPolicy for TickTurns {
         self.data_keys.open(stored)
     }
 
-    fn is_permitted(&self, flow: &Flow<'_>) -> bool {
-        Rights(self.directory.as_ref()).allow_flow(flow)
-    }
-
-    fn may_redrive(&self, options: &RedriveOptions, source: &str, target: &str) -> bool {
-        Rights(self.directory.as_ref()).allow_redrive(options, source, target)
-    }
-
     fn is_metered(&self, source: &str, target: &str) -> bool {
         self.quotas.meters_flow(source, target)
     }
@@ -81,14 +68,12 @@ pub(crate) async fn take_teams_in_turn(
     mut replicas: Replicas<QueueMachine>,
     quotas: Arc<Quotas>,
     data_keys: Arc<DataKeys>,
-    directory: Option<RaftGroup<DirectoryMachine>>,
 ) {
     loop {
         for shard in replicas.borrow_and_update().values() {
             let turns = TickTurns {
                 quotas: Arc::clone(&quotas),
                 data_keys: Arc::clone(&data_keys),
-                directory: directory.clone(),
                 turns: Mutex::default(),
                 next_turns: Mutex::default(),
             };

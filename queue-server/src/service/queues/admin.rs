@@ -4,11 +4,13 @@ use tercet_machine::{RequestId, ShardId};
 use tercet_proto::controls::setting_of_tag;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{
-    AttributeChanges, Attributes, Command, NameKind, QueueAddress, QueueMachine, Refusal, Reply,
-    is_fifo, is_queue_name,
+    AttributeChanges, Attributes, Command, Creator, NameKind, QueueAddress, QueueMachine, Refusal,
+    Reply, is_fifo, is_queue_name,
 };
 use tercet_queue_directory::{Assignment, DirectoryCommand};
 
+use crate::service::access::author::Author;
+use crate::service::access::caller::Caller;
 use crate::service::access::resource_policy::{REDRIVE_ALLOW_POLICY, allows_dead_letters};
 use crate::service::convert::{
     add_override_change, blocked_text, changes, counters, wire_attributes, wire_override,
@@ -17,7 +19,7 @@ use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::forwarding::in_shard;
-use crate::service::leader::leader_call::WithCreator;
+use crate::service::leader::leader_call::WithAuthor;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::leader::shard_leader::request_id;
 use crate::service::queues::transport_policy::{denied_by, keeping_tls_policy};
@@ -41,9 +43,8 @@ pub(in crate::service) struct FencedCreateQueue {
     /// See [`tercet_queue_directory::Assignment::token`].
     #[prost(uint64, tag = "2")]
     pub(in crate::service) token: u64,
-    /// See [`tercet_queue_core::Flow::creator`].
-    #[prost(string, tag = "3")]
-    pub(in crate::service) creator: String,
+    #[prost(message, required, tag = "3")]
+    pub(in crate::service) author: Author,
 }
 
 pub(in crate::service) async fn locate(
@@ -72,7 +73,7 @@ pub(in crate::service) async fn locate(
 pub(in crate::service) async fn create_queue(
     service: &QueueService,
     call: CreateQueueRequest,
-    creator: String,
+    caller: &Caller,
 ) -> ServiceResult<CreateQueueReply> {
     if !is_queue_name(&call.queue) {
         return Err(Refusal::NameInvalid.into());
@@ -81,6 +82,7 @@ pub(in crate::service) async fn create_queue(
     let changes = call.attributes.as_ref().map(changes).transpose()?.unwrap_or_default();
     let attributes = default_attributes(&queue).changed(changes);
     attributes.check().and_then(|()| attributes.check_policies())?;
+    let author = Author::of(caller, &service.node().quotas.teams())?;
     let policy = call.attributes.as_ref().and_then(|attributes| attributes.dead_letter.as_ref());
     let colocate_with = policy.map_or("", |policy| policy.queue.as_str());
     let Assignment { location, token } =
@@ -88,7 +90,7 @@ pub(in crate::service) async fn create_queue(
     // Fails early if the request id belongs to another shard.
     request_id(call.request, location.shard)?;
     let created =
-        in_shard(service, location.shard, &FencedCreateQueue { call, token, creator }).await;
+        in_shard(service, location.shard, &FencedCreateQueue { call, token, author }).await;
     if location.revision == token && matches!(created, Err(ServiceError::Refused { .. })) {
         report_unused(service, &queue, token).await;
     }
@@ -97,7 +99,7 @@ pub(in crate::service) async fn create_queue(
 
 pub(in crate::service) async fn create_queue_in(
     leader: ShardLeader<'_>,
-    FencedCreateQueue { call, token, creator }: FencedCreateQueue,
+    FencedCreateQueue { call, token, author }: FencedCreateQueue,
 ) -> ServiceResult<CreateQueueReply> {
     let ShardLeader { service, shard } = leader;
     let request = request_id(call.request, shard.id())?;
@@ -107,7 +109,7 @@ pub(in crate::service) async fn create_queue_in(
         return Err(ServiceError::Migrated { shard: None });
     }
     let changes =
-        attribute_changes(service, &call.queue, call.attributes.as_ref(), creator).await?;
+        attribute_changes(service, &call.queue, call.attributes.as_ref(), author.creator()).await?;
     let attributes = default_attributes(&call.queue).changed(changes);
     let denied = denied_by(leader.service, NameKind::Queue, attributes.metadata.entries())?;
     let shown = wire_attributes(&attributes);
@@ -139,7 +141,7 @@ async fn attribute_changes(
     service: &QueueService,
     queue: &str,
     attributes: Option<&QueueAttributes>,
-    creator: String,
+    creator: Creator,
 ) -> ServiceResult<AttributeChanges> {
     let mut changes = attributes.map(changes).transpose()?.unwrap_or_default();
     let mut tags = changes.metadata.keys().filter_map(|key| key.strip_prefix("tag:"));
@@ -165,7 +167,7 @@ async fn attribute_changes(
     changes.dead_letter_creator = changes
         .dead_letter
         .as_ref()
-        .map(|policy| if policy.is_some() { creator } else { String::new() });
+        .map(|policy| if policy.is_some() { creator } else { Creator::default() });
     Ok(changes)
 }
 
@@ -231,6 +233,12 @@ pub(in crate::service) async fn get_queue_in(
         return Err(leader.missing_queue_error(&name, RequestId::NONE).await);
     };
     let (visible, unconsumed) = oldest_times?;
+    let dead_letter_blocked = if status.attributes.is_flow_paused {
+        format!("the policy is paused; resume it with: tercet flow resume {name}")
+    } else {
+        blocked_text(status.dead_letter_blocked)
+    };
+
     Ok(GetQueueReply {
         now_ms: now.0,
         restored_from: leader.service.node().restored_from.get().cloned().unwrap_or_default(),
@@ -242,7 +250,7 @@ pub(in crate::service) async fn get_queue_in(
         created_ms: status.created.0,
         modified_ms: status.modified.0,
         oldest_visible_ms: visible.map_or(0, |oldest| oldest.0),
-        dead_letter_blocked: blocked_text(status.dead_letter_blocked),
+        dead_letter_blocked,
         oldest_unconsumed_ms: unconsumed.map_or(0, |oldest| oldest.0),
         dead_letters_waiting: status.blocked_dead_letters.map_or(0, |blocked| blocked.waiting),
         dead_letter_blocked_since_ms: status
@@ -291,7 +299,7 @@ pub(in crate::service) async fn get_attributes_in(
 
 pub(in crate::service) async fn set_queue_in(
     leader: ShardLeader<'_>,
-    WithCreator { call, creator }: WithCreator<SetQueueAttributesRequest>,
+    WithAuthor { call, author }: WithAuthor<SetQueueAttributesRequest>,
 ) -> ServiceResult<SetQueueAttributesReply> {
     let ShardLeader { service, shard } = leader;
     let request = request_id(call.request, shard.id())?;
@@ -301,7 +309,7 @@ pub(in crate::service) async fn set_queue_in(
         call.attributes.iter().flat_map(|it| &it.metadata),
     )?;
     let mut changes =
-        attribute_changes(service, &call.queue, call.attributes.as_ref(), creator).await?;
+        attribute_changes(service, &call.queue, call.attributes.as_ref(), author.creator()).await?;
     changes.metadata.extend(call.remove_metadata.into_iter().map(|key| (key, None)));
     changes.expected_metadata = call.expected_metadata;
     let now = shard.read_stale(|view| view.now)?;

@@ -7,7 +7,6 @@ use tercet_queue_core::limits::SEAL_BYTES;
 use tercet_queue_core::{Measurement, QueueId};
 use tokio::time::Instant;
 
-use crate::service::access::flows::Rights;
 use crate::service::convert::WaitTexts;
 use crate::service::error::{ServiceResult, flatten};
 use crate::service::leader::shard_leader::ShardLeader;
@@ -65,7 +64,9 @@ pub(in crate::service) async fn inspect_queue_in(
     });
     let (inspection, mut consumers) = flatten(read.await)?;
     for consumer in &mut consumers {
-        consumer.key_name = Rights::of(service.node()).name_of(&consumer.key).unwrap_or_default();
+        let directory = service.router().directory()?;
+        let name = directory.with_machine(|it| Some(it.key_pair(&consumer.key)?.name.clone()));
+        consumer.key_name = name.ok().flatten().unwrap_or_default();
     }
     let size =
         if call.measure_bytes { measure(leader, queue).await? } else { QueueSize::default() };

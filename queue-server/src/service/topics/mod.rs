@@ -1,6 +1,6 @@
 //! Topics and their subscriptions. A topic and all its subscriptions are in one shard.
 
 pub(super) mod admin;
-pub(super) mod inflows;
 pub(super) mod publish;
+mod subscriber_limits;
 pub(super) mod subscriptions;

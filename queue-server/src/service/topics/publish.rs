@@ -12,7 +12,6 @@ use tercet_queue_core::{
 };
 use tercet_replica::Applied;
 
-use crate::service::access::flows::Rights;
 use crate::service::convert::{self};
 use crate::service::error::{ServiceError, ServiceResult, ensure_honoured};
 use crate::service::leader::forwarding::confirm_missing;
@@ -195,8 +194,7 @@ async fn publish_options(
     shard.with_machine(|machine| {
         for queue in machine.endpoint_queues(topic) {
             if let Some(flow) = machine.flow_of(queue.subscription)
-                && (!Rights::of(node).allow_flow(&flow)
-                    || node.quotas.meters_flow(flow.source, queue.name))
+                && node.quotas.meters_flow(flow.source, queue.name)
             {
                 options.checked.push(queue.subscription);
             }

@@ -1,32 +1,29 @@
 //! The calls that add, change, list and remove the subscriptions of a topic. Each subscription is
 //! stored as an internal queue.
 
-use crate::service::access::flows::{Rights, needed_for};
-use crate::service::leader::leader_call::WithCreator;
-use crate::service::parts::matchers::run_on;
 use bytes::Bytes;
 use subtle::ConstantTimeEq as _;
 use tercet_proto::queue::v1::Subscription;
 use tercet_proto::queue::v1::subscription::Endpoint;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::FilterScope;
 use tercet_queue_core::{
-    BlockedReason, Command, EncryptedSecret, NameKind, QueueId, QueueMachine, Refusal, Reply,
-    SubscriptionChanges, SubscriptionEndpoint, SubscriptionState as State, SubscriptionStatus,
-    TopicCommand, is_url, matches_search,
+    Command, EncryptedSecret, NameKind, QueueId, QueueMachine, Refusal, Reply,
+    SubscriptionAttributes, SubscriptionChanges, SubscriptionEndpoint, SubscriptionState as State,
+    SubscriptionStatus, TopicCommand, is_url, matches_search,
 };
-use tercet_queue_directory::Permission;
 use tercet_replica::RaftGroup;
-use tercet_telemetry::AuditKind;
+use tercet_telemetry::{AuditKind, origin_of};
 use tokio::sync::OwnedRwLockWriteGuard;
 
 use crate::push::{
     bind_secret, generate_secret, is_valid_publisher_key, is_valid_secret, split_secret,
 };
+use crate::service::access::author::Author;
 use crate::service::convert::{self, ReplacedFields};
 use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
-use crate::service::leader::forwarding::at_leader;
+use crate::service::leader::forwarding::{at_leader, at_leader_as};
+use crate::service::leader::leader_call::WithAuthor;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::leader::shard_leader::request_id;
 use crate::service::queues::admin::{address_of, check_takes_dead_letters};
@@ -35,7 +32,8 @@ use crate::service::queues::lists::{page, page_limit};
 use crate::service::state::QueueService;
 use crate::service::topics::admin::change_topic;
 use crate::service::topics::admin::{invalid_delivery_policy, unify_topic_not_found};
-use crate::service::{AuditEntry, Caller, RequiredPermission};
+use crate::service::topics::subscriber_limits::{check_guest_share, check_policy};
+use crate::service::{AuditEntry, Caller};
 use crate::sns::delivery_policy::DeliveryPolicy;
 use crate::sns::{self, delivery_policy, links};
 
@@ -57,10 +55,22 @@ pub(crate) struct SubscriberRequest {
     pub(crate) cancels: bool,
 }
 
+pub(in crate::service) async fn subscribe(
+    service: &QueueService,
+    call: SubscribeRequest,
+    caller: &Caller,
+) -> ServiceResult<SubscribeReply> {
+    // Otherwise the first notification would wait for the key, and for the directory.
+    if call.subscription.as_ref().is_some_and(|it| it.format() == ContentFormat::Sns) {
+        service.node().notifier.keys.wait().await;
+    }
+    at_leader_as(service, caller, call).await
+}
+
 /// Adds a subscription, which receives the messages published from now on.
 pub(in crate::service) async fn subscribe_in(
     leader: ShardLeader<'_>,
-    WithCreator { call, creator }: WithCreator<SubscribeRequest>,
+    WithAuthor { call, author }: WithAuthor<SubscribeRequest>,
 ) -> ServiceResult<SubscribeReply> {
     let ShardLeader { service, shard } = leader;
     let request = request_id(call.request, shard.id())?;
@@ -73,12 +83,16 @@ pub(in crate::service) async fn subscribe_in(
         given => bind_secret(given, &requested.publisher_key),
     };
     let secret = service.node().data_keys.sealer().await?.encrypt(&secret);
-    let sealed_url = seal_url(service, &call.topic, &mut requested).await?;
+    let sealed_url = seal_url(service, &call.topic, &author, &mut requested).await?;
     let mut attributes = convert::subscription_attributes(requested, queues, secret)?;
     attributes.sealed_url = sealed_url.unwrap_or_default();
-    attributes.creator = creator;
-    check_policy(service, &call.topic, attributes.filter_scope, &attributes.filter_policy).await?;
+    attributes.creator = author.creator();
+    attributes.guest_team = author.guest_team(&call.topic);
+
+    let comparisons = check_policy(service, &call.topic, &attributes).await?;
     let _changing = begin_change(leader, &call.topic).await?;
+    check_guest_share(leader, &author, &call.topic, &call.name, comparisons).await?;
+
     let (topic, name) = (call.topic.clone(), call.name.clone());
     let notice = notice(shard, &topic, &name, attributes.state)?;
     let command = Command::Topic(TopicCommand::Subscribe { topic, name, attributes, notice });
@@ -93,7 +107,7 @@ pub(in crate::service) async fn subscribe_in(
 
 pub(in crate::service) async fn set_subscription_in(
     leader: ShardLeader<'_>,
-    WithCreator { call, creator }: WithCreator<SetSubscriptionRequest>,
+    WithAuthor { call, author }: WithAuthor<SetSubscriptionRequest>,
 ) -> ServiceResult<SetSubscriptionReply> {
     let ShardLeader { service, shard } = leader;
     let mut requested = checked_subscription(call.subscription)?;
@@ -133,23 +147,23 @@ pub(in crate::service) async fn set_subscription_in(
         secret: secret.map(|secret| sealer.encrypt(&secret)),
         remove_metadata: call.remove_metadata,
     };
-    let sealed_url = seal_url(service, &call.topic, &mut requested).await?;
+    let sealed_url = seal_url(service, &call.topic, &author, &mut requested).await?;
     let mut changes = convert::subscription_changes(requested, queues, replaced);
     changes.sealed_url = sealed_url;
     let _changing = begin_change(leader, &call.topic).await?;
-    if let Some(current) = check_owner(leader, &call.topic, &call.name, &creator).await? {
-        changes.creator = creator_after(service, &current, &changes, creator)?;
+    if let Some(current) = check_owner(leader, &call.topic, &call.name, &author).await? {
+        record_author(&mut changes, &current.attributes, &call.topic, &author);
+
+        let changed = current.attributes.changed(changes.clone());
+        if changes.filter_policy.is_some() || changes.filter_scope.is_some() {
+            let comparisons = check_policy(service, &call.topic, &changed).await?;
+            check_guest_share(leader, &author, &call.topic, &call.name, comparisons).await?;
+            // The command has both, so that the stored policy is always one that was checked.
+            changes.filter_scope = Some(changed.filter_scope);
+            changes.filter_policy = Some(changed.filter_policy);
+        }
     }
-    if changes.filter_policy.is_some() || changes.filter_scope.is_some() {
-        // The command has both, so that the stored policy is always one that was checked.
-        let current = shard.read(|view| find_subscription(view.machine, &call.topic, &call.name));
-        let current =
-            current.await?.map(|it| (it.attributes.filter_scope, it.attributes.filter_policy));
-        let (scope, policy) = current.unwrap_or((FilterScope::Body, String::new()));
-        let scope = *changes.filter_scope.get_or_insert(scope);
-        let policy = changes.filter_policy.get_or_insert(policy);
-        check_policy(service, &call.topic, scope, policy).await?;
-    }
+
     let (topic, name) = (call.topic.clone(), call.name.clone());
     let notice = notice(shard, &topic, &name, changes.state.unwrap_or_default())?;
     let command = TopicCommand::SetSubscription { topic, name, changes, notice };
@@ -164,39 +178,37 @@ pub(in crate::service) async fn set_subscription_in(
 
 pub(in crate::service) async fn unsubscribe_in(
     leader: ShardLeader<'_>,
-    WithCreator { call, creator }: WithCreator<UnsubscribeRequest>,
+    WithAuthor { call, author }: WithAuthor<UnsubscribeRequest>,
 ) -> ServiceResult<UnsubscribeReply> {
     let _changing = begin_change(leader, &call.topic).await?;
-    let current = check_owner(leader, &call.topic, &call.name, &creator).await?;
-    let rights = Rights::of(leader.service.node());
+    let current = check_owner(leader, &call.topic, &call.name, &author).await?;
     let command = match current {
-        // Nobody could let its messages go on afterwards.
-        Some(status) if rights.is_revoked(&status.attributes.flow(&call.topic, &call.name))? => {
-            TopicCommand::DropSubscription { queue: status.queue }
-        }
+        // It would keep its messages for ever.
+        Some(status) if status.is_paused => TopicCommand::DropSubscription { queue: status.queue },
         _ => TopicCommand::Unsubscribe { topic: call.topic, name: call.name },
     };
     change_topic(leader, call.request, command).await?;
     Ok(UnsubscribeReply {})
 }
 
-/// Returns the subscription, if it exists. Only the manager of its topic and its own creator may change it.
-/// Once that has lost its permission, so may whoever could subscribe the same queue.
+/// Returns the subscription, if it exists. It may be changed by whoever manages its topic, by the team of its
+/// creator, and by the consumers of its queue.
 ///
 /// Refuses: `PermissionDenied`.
 async fn check_owner(
     ShardLeader { service, shard }: ShardLeader<'_>,
     topic: &str,
     name: &str,
-    caller: &str,
+    author: &Author,
 ) -> ServiceResult<Option<SubscriptionStatus>> {
     let found = shard.read(|view| find_subscription(view.machine, topic, name)).await?;
     let Some(status) = found else { return Ok(None) };
-    let (rights, flow) = (Rights::of(service.node()), status.attributes.flow(topic, name));
-    let is_orphan = || flow.endpoint.is_some() && !rights.allow_flow(&flow);
-    if rights.owns(caller, flow.creator)
-        || rights.allow_caller(caller, &RequiredPermission::one(Permission::Manage, topic))
-        || (is_orphan() && rights.allow_caller(caller, &needed_for(&flow)))
+
+    let SubscriptionAttributes { endpoint, creator, guest_team, .. } = &status.attributes;
+    let guest_team = guest_team.as_deref().unwrap_or_default();
+    if author.manages(topic)
+        || author.has_made(&creator.credential, guest_team, &service.node().quotas.teams())
+        || matches!(endpoint, SubscriptionEndpoint::Queue(to) if author.receives_from(&to.queue))
     {
         return Ok(Some(status));
     }
@@ -205,26 +217,32 @@ async fn check_owner(
     )))
 }
 
-/// The new creator of a subscription, if it changes: whoever gives it a new target, or changes it while it is
-/// suspended, takes it over. Refuses: `PermissionDenied` if a new target would leave it suspended.
-fn creator_after(
-    service: &QueueService,
-    current: &SubscriptionStatus,
-    changes: &SubscriptionChanges,
-    caller: String,
-) -> ServiceResult<Option<String>> {
-    let rights = Rights::of(service.node());
-    let changed = current.attributes.changed(changes.clone());
-    let flow = changed.flow(&current.topic_name, &current.name);
-    let has_new_target = changes.endpoint.is_some() || matches!(changes.dead_letter, Some(Some(_)));
-    if !has_new_target && !rights.is_revoked(&flow)? {
-        return Ok(None);
+/// The creator stays for as long as the endpoint does, so that no later change hides a thief. A guest who sets a
+/// filter pays for it.
+fn record_author(
+    changes: &mut SubscriptionChanges,
+    current: &SubscriptionAttributes,
+    topic: &str,
+    author: &Author,
+) {
+    let guest_team = author.guest_team(topic);
+    let changed = current.changed(changes.clone());
+    let has_new_endpoint = !changed.endpoint.is_same(&current.endpoint);
+    let has_filter_of_guest =
+        guest_team.is_some() && changed.filter_policy != current.filter_policy;
+    let has_new_dead_letters = changed
+        .dead_letter
+        .is_some_and(|new| current.dead_letter.as_ref().is_none_or(|old| old.queue != new.queue));
+
+    if has_new_endpoint || has_filter_of_guest {
+        changes.guest_team = Some(guest_team);
     }
-    if rights.allow_caller(&caller, &needed_for(&flow)) {
-        return Ok(Some(caller));
+    if has_new_endpoint {
+        changes.creator = Some(author.creator());
     }
-    let text = "a new target needs the send permission on each queue of the subscription";
-    if has_new_target { Err(ServiceRefusal::PermissionDenied.because(text)) } else { Ok(None) }
+    if has_new_dead_letters {
+        changes.changed_by = Some(author.creator());
+    }
 }
 
 /// Confirms or cancels a subscription for its subscriber. Returns the ARN of the topic, which may
@@ -295,15 +313,17 @@ pub(in crate::service) async fn answer_subscriber_in(
 async fn seal_url(
     service: &QueueService,
     topic: &str,
+    author: &Author,
     subscription: &mut Subscription,
 ) -> ServiceResult<Option<EncryptedSecret>> {
     let Some(Endpoint::Url(url)) = &mut subscription.endpoint else { return Ok(None) };
     if !is_url(url) {
         return Err(Refusal::EndpointInvalid.into());
     }
-    if !service.node().quotas.push_destinations(topic).may_allow(url) {
+    let subscriber = author.guest_team(topic).unwrap_or_else(|| topic.to_owned());
+    if !service.node().quotas.push_destinations(topic, &subscriber).may_allow(url) {
         return Err(ServiceRefusal::PermissionDenied.because(format!(
-            "the quota of {topic} allows no pushes to {}; see: tercet quota list",
+            "the quota for this subscriber of {topic} allows no pushes to {}; see: tercet quota list",
             origin_of(url)
         )));
     }
@@ -323,11 +343,11 @@ fn wire_subscription(
     {
         *url = opened;
     }
-    let flow = status.attributes.flow(&status.topic_name, &status.name);
-    let suspended = !Rights::of(service.node()).allow_flow(&flow);
-    let mut reply = GetSubscriptionReply { suspended, ..convert::subscription(status) };
-    if suspended {
-        reply.blocked = BlockedReason::RightEnded.to_string();
+
+    let source = format!("{}/{}", status.topic_name, status.name);
+    let mut reply = convert::subscription(status);
+    if reply.paused {
+        reply.blocked = format!("paused; resume it with: tercet flow resume {source}");
     }
     reply
 }
@@ -337,13 +357,15 @@ pub(in crate::service) async fn list_subscriptions(
     call: ListSubscriptionsRequest,
     caller: &Caller,
 ) -> ServiceResult<ListSubscriptionsReply> {
-    let is_manager = caller.may(Permission::Manage, &call.topic);
+    let teams = service.node().quotas.teams();
+    let author = Author::of(caller, &teams)?;
+    let is_manager = author.manages(&call.topic);
+
     let mut reply = at_leader(service, call).await?;
-    let rights = Rights::of(service.node());
     let of_others = reply
         .subscriptions
         .iter_mut()
-        .filter(|it| !is_manager && !rights.owns(caller.name(), &it.creator));
+        .filter(|it| !is_manager && !author.has_made(&it.creator, &it.guest_team, &teams));
     of_others.filter_map(|entry| entry.subscription.as_mut()).for_each(redact_url);
     Ok(reply)
 }
@@ -353,9 +375,12 @@ pub(in crate::service) async fn get_subscription(
     call: GetSubscriptionRequest,
     caller: &Caller,
 ) -> ServiceResult<GetSubscriptionReply> {
-    let is_manager = caller.may(Permission::Manage, &call.topic);
+    let teams = service.node().quotas.teams();
+    let author = Author::of(caller, &teams)?;
+    let is_manager = author.manages(&call.topic);
+
     let mut reply = at_leader(service, call).await?;
-    if !is_manager && !Rights::of(service.node()).owns(caller.name(), &reply.creator) {
+    if !is_manager && !author.has_made(&reply.creator, &reply.guest_team, &teams) {
         reply.subscription.iter_mut().for_each(redact_url);
     }
     Ok(reply)
@@ -381,6 +406,7 @@ pub(in crate::service) async fn list_subscriptions_in(
                     .subscription
                     .map(|it| Subscription { filter_policy: None, ..it }),
                 creator: shown.creator,
+                guest_team: shown.guest_team,
             }
         };
         Some(matching.map(entry).collect::<Vec<_>>())
@@ -442,7 +468,7 @@ fn stored_secret(
 }
 
 /// Waits until the subscriptions of a topic may change. Keep the result until they have.
-pub(super) async fn begin_change(
+pub(in crate::service) async fn begin_change(
     leader: ShardLeader<'_>,
     topic: &str,
 ) -> ServiceResult<Option<OwnedRwLockWriteGuard<()>>> {
@@ -451,26 +477,6 @@ pub(super) async fn begin_change(
         return Ok(None);
     };
     Ok(Some(service.matchers().begin_change(shard.id(), topic).await))
-}
-
-/// The state machine stores a policy without reading it. Refuses: `FilterPolicyInvalid`.
-async fn check_policy(
-    service: &QueueService,
-    topic: &str,
-    scope: FilterScope,
-    policy: &str,
-) -> ServiceResult<()> {
-    if policy.is_empty() {
-        return Ok(());
-    }
-    let node = service.node();
-    let policy = policy.to_owned();
-    let party = node.quotas.party_of(topic);
-    let checked = run_on(&node.pool, &party, move || scope.check_policy(&policy)).await?;
-    checked.map_err(|reason| ServiceError::Refused {
-        number: Refusal::FilterPolicyInvalid.number(),
-        text: format!("{}: {reason}", Refusal::FilterPolicyInvalid),
-    })
 }
 
 /// The getters of protobuf would turn an unknown value into the default.
@@ -508,13 +514,6 @@ fn notice(
     })?;
     let arn = sns::topic_arn(&arn.unwrap_or_default(), sns::DEFAULT_REGION, topic);
     Ok(links::notice(state, &arn, name).into())
-}
-
-/// The scheme and the host of a URL. Its other parts often hold a token.
-pub(in crate::service) fn origin_of(url: &str) -> String {
-    let scheme = if url.starts_with("https:") { "https" } else { "http" };
-    let uri = url.parse::<http::Uri>().unwrap_or_default();
-    format!("{scheme}://{}", uri.host().unwrap_or("***"))
 }
 
 fn redact_url(subscription: &mut Subscription) {

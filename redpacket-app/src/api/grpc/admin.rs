@@ -41,11 +41,7 @@ impl Admin for ApiService {
         request: Request<TransferLeaderRequest>,
     ) -> Result<Response<TransferLeaderReply>, Status> {
         let app = self.app()?;
-        let call = OperatorCall::begin(
-            &request,
-            "TransferLeader",
-            format!("shard {}", request.get_ref().shard),
-        );
+        let call = OperatorCall::begin(&request, "TransferLeader");
         let leader = call.finish(transfer_leader(app, request.into_inner()).await)?;
         Ok(Response::new(TransferLeaderReply { leader: node_name(leader) }))
     }

@@ -1,14 +1,21 @@
 //! Entries of the audit log for gRPC calls.
 
 use std::net::IpAddr;
+use std::sync::LazyLock;
 
 use tercet_net::PeerInfo;
+use tercet_proto::Message;
 use tercet_proto::outcome::{Hint, outcome_of, unknown};
+use tercet_telemetry::AuditFields;
 use tonic::{Request, Status};
 
 use super::convert;
 use crate::api::audit_log::{AuditedCall, LoggedFailure};
 use crate::api::errors::HOME_SET;
+
+pub(super) static FIELDS: LazyLock<AuditFields> = LazyLock::new(|| {
+    AuditFields::new(&[tercet_proto::FILE_DESCRIPTOR_SET, redpacket_proto::FILE_DESCRIPTOR_SET])
+});
 
 impl From<&Status> for LoggedFailure {
     fn from(status: &Status) -> Self {
@@ -26,15 +33,16 @@ pub(super) struct OperatorCall {
     caller: String,
     address: Option<IpAddr>,
     operation: &'static str,
-    subject: String,
+    details: String,
     failure: Option<Status>,
 }
 
 impl OperatorCall {
-    pub(super) fn begin<T>(request: &Request<T>, operation: &'static str, subject: String) -> Self {
+    pub(super) fn begin<T: Message>(request: &Request<T>, operation: &'static str) -> Self {
+        let details = FIELDS.of_request(request.get_ref());
         let caller = request.extensions().get().map(PeerInfo::caller_name).unwrap_or_default();
         let failure = Some(unknown("the caller has disconnected", Hint::default()));
-        Self { caller, address: convert::address(request), operation, subject, failure }
+        Self { caller, address: convert::address(request), operation, details, failure }
     }
 
     /// Logs the call with its result, and returns that.
@@ -46,8 +54,8 @@ impl OperatorCall {
 
 impl Drop for OperatorCall {
     fn drop(&mut self) {
-        let Self { caller, address, operation, subject, failure } = self;
-        AuditedCall { caller, address: *address, operation, subject }
+        let Self { caller, address, operation, details, failure } = self;
+        AuditedCall { caller, address: *address, operation, subject: "*", details }
             .log_change(failure.as_ref().map(LoggedFailure::from));
     }
 }

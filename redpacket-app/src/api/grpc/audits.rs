@@ -39,7 +39,7 @@ impl Audits for ApiService {
     ) -> Result<Response<UnlockReply>, Status> {
         let (app, UnlockRequest { job, book }) = (self.app()?, *request.get_ref());
         let work = |progress| {
-            let call = OperatorCall::begin(&request, "Unlock", format!("book={book}"));
+            let call = OperatorCall::begin(&request, "Unlock");
             let (sets, replica) = (Arc::clone(&app.sets), Arc::clone(&app.replica));
             async move {
                 let result = Box::pin(Unlock { sets, replica, books: book, progress }.run()).await;

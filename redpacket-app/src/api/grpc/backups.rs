@@ -29,8 +29,7 @@ impl Backups for ApiService {
         request: Request<BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
         let replica = &self.app()?.replica;
-        let call =
-            OperatorCall::begin(&request, "Backup", format!("shard {}", request.get_ref().shard));
+        let call = OperatorCall::begin(&request, "Backup");
         if let Err(text) = check_request(request.get_ref()) {
             return call.finish(Err(Status::invalid_argument(text)));
         }
@@ -55,11 +54,7 @@ impl Backups for ApiService {
         request: Request<PauseWritesRequest>,
     ) -> Result<Response<PauseWritesReply>, Status> {
         let replica = &self.app()?.replica;
-        let call = OperatorCall::begin(
-            &request,
-            "PauseWrites",
-            format!("shard {}", request.get_ref().shard),
-        );
+        let call = OperatorCall::begin(&request, "PauseWrites");
         let PauseWritesRequest { shard, timeout_ms } = request.into_inner();
         let timeout = Duration::from_millis(timeout_ms);
         if timeout > MAX_WRITE_PAUSE {
@@ -77,11 +72,7 @@ impl Backups for ApiService {
         request: Request<ResumeWritesRequest>,
     ) -> Result<Response<ResumeWritesReply>, Status> {
         let replica = &self.app()?.replica;
-        let call = OperatorCall::begin(
-            &request,
-            "ResumeWrites",
-            format!("shard {}", request.get_ref().shard),
-        );
+        let call = OperatorCall::begin(&request, "ResumeWrites");
         let resumed = replica.resume_writes(ShardId(request.into_inner().shard)).await;
         Ok(Response::new(ResumeWritesReply {
             index: call.finish(resumed.map_err(|error| to_status(&error)))?,

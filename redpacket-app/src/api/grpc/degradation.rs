@@ -18,9 +18,8 @@ use crate::overload::degradation::DegradationError;
 impl Degradation for ApiService {
     async fn degrade(&self, request: Request<DegradeRequest>) -> Reply<DegradeReply> {
         let degradation = Arc::clone(&self.app()?.degradation);
-        let subject = request.get_ref().settings.join(" ");
         let is_change = !request.get_ref().settings.is_empty();
-        let call = is_change.then(|| OperatorCall::begin(&request, "Degrade", subject));
+        let call = is_change.then(|| OperatorCall::begin(&request, "Degrade"));
         let settings = request.into_inner().settings;
         // The task also writes the audit log, because it continues if the caller disconnects.
         let task = tercet_runtime::run_blocking(move || -> Reply<DegradeReply> {

@@ -19,6 +19,7 @@ use redpacket_proto::ledger::v1::{
 };
 use tonic::{Request, Response, Status};
 
+use super::audit_log::FIELDS;
 use super::convert::{self, Reply, ledger_status};
 use super::service::ApiService;
 use super::{
@@ -186,7 +187,7 @@ impl Ledger for ApiService {
 
 impl ApiService {
     /// Logs an administrative call with the calling program's name. Returns `reply` unchanged.
-    fn log_call<R, T>(
+    fn log_call<R: tercet_proto::Message, T>(
         &self,
         request: &Request<R>,
         operation: &str,
@@ -196,7 +197,8 @@ impl ApiService {
         let subject: String =
             id.iter().take(size_of::<u128>()).map(|byte| format!("{byte:02x}")).collect();
         let (caller, address) = (self.program_name(request), convert::address(request));
-        AuditedCall { caller, address, operation, subject: &subject }
+        let details = &FIELDS.of_request(request.get_ref());
+        AuditedCall { caller, address, operation, subject: &subject, details }
             .log_change(reply.as_ref().err().map(LoggedFailure::from));
         reply
     }

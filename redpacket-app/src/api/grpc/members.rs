@@ -75,7 +75,7 @@ fn node_ids(texts: &[String]) -> Result<BTreeSet<u64>, Status> {
 impl Members for ApiService {
     async fn add_member(&self, request: Request<AddMemberRequest>) -> Reply<AddMemberReply> {
         let AddMemberRequest { shard, node, grpc } = request.get_ref();
-        let call = OperatorCall::begin(&request, "AddMember", format!("{node} in shard {shard}"));
+        let call = OperatorCall::begin(&request, "AddMember");
         call.finish(
             self.change_member(*shard, node, |node| MemberChange::Add {
                 node,
@@ -91,8 +91,7 @@ impl Members for ApiService {
         request: Request<PromoteMemberRequest>,
     ) -> Reply<PromoteMemberReply> {
         let PromoteMemberRequest { shard, node } = request.get_ref();
-        let call =
-            OperatorCall::begin(&request, "PromoteMember", format!("{node} in shard {shard}"));
+        let call = OperatorCall::begin(&request, "PromoteMember");
         call.finish(self.change_member(*shard, node, |node| MemberChange::Promote { node }).await)?;
         Ok(Response::new(PromoteMemberReply {}))
     }
@@ -102,8 +101,7 @@ impl Members for ApiService {
         request: Request<RemoveMemberRequest>,
     ) -> Reply<RemoveMemberReply> {
         let RemoveMemberRequest { shard, node, keep_as_learner, lost } = request.get_ref();
-        let call =
-            OperatorCall::begin(&request, "RemoveMember", format!("{node} in shard {shard}"));
+        let call = OperatorCall::begin(&request, "RemoveMember");
         call.finish(
             self.change_member(*shard, node, |node| {
                 MemberChange::removal(node, *keep_as_learner, *lost)
@@ -115,7 +113,7 @@ impl Members for ApiService {
 
     async fn add_shard(&self, request: Request<AddShardRequest>) -> Reply<AddShardReply> {
         let AddShardRequest { shard, nodes } = request.get_ref();
-        let call = OperatorCall::begin(&request, "AddShard", format!("shard {shard}"));
+        let call = OperatorCall::begin(&request, "AddShard");
         let add = async {
             let members = nodes.iter().map(|node| node_id(node)).collect::<Result<Vec<_>, _>>()?;
             let (replica, shard) = (self.replica()?, ShardId(*shard));
@@ -128,7 +126,7 @@ impl Members for ApiService {
 
     async fn drain(&self, request: Request<DrainRequest>) -> Reply<DrainReply> {
         let (replica, drained) = (self.replica()?, request.get_ref().drained);
-        let call = OperatorCall::begin(&request, "Drain", format!("drained={drained}"));
+        let call = OperatorCall::begin(&request, "Drain");
         call.finish(replica.drain(drained).await.map_err(|error| {
             not_applied(&format!("cannot store the drain setting: {error}"), Hint::default())
         }))?;
@@ -137,7 +135,7 @@ impl Members for ApiService {
 
     async fn give_up_nodes(&self, request: Request<GiveUpNodesRequest>) -> Reply<GiveUpNodesReply> {
         let (replica, nodes) = (self.replica()?, &request.get_ref().nodes);
-        let call = OperatorCall::begin(&request, "GiveUpNodes", nodes.join(","));
+        let call = OperatorCall::begin(&request, "GiveUpNodes");
         call.finish(node_ids(nodes).and_then(|nodes| {
             let given_up = replica.give_up_nodes(&nodes);
             given_up.map_err(|error| to_status(replica, ShardId::DIRECTORY, &error))
@@ -150,7 +148,7 @@ impl Members for ApiService {
         request: Request<RecoverShardRequest>,
     ) -> Reply<RecoverShardReply> {
         let RecoverShardRequest { shard, lost, abandon } = request.get_ref();
-        let call = OperatorCall::begin(&request, "RecoverShard", format!("shard {shard}"));
+        let call = OperatorCall::begin(&request, "RecoverShard");
         let recover = async {
             if *abandon {
                 return Err(refusal(
@@ -177,7 +175,7 @@ impl Members for ApiService {
             SetId::of_shard(ShardId(shard)).map(|set| format!("set {set}: ")).unwrap_or_default();
         let waiting = waiting.iter().map(|line| format!("{set}{line}")).collect();
         if !dry_run {
-            let call = OperatorCall::begin(&request, "ReleaseShard", format!("shard {shard}"));
+            let call = OperatorCall::begin(&request, "ReleaseShard");
             let released = replica.release(ShardId(shard)).await;
             call.finish(released.map_err(|error| unknown(&error.to_string(), Hint::default())))?;
         }
@@ -186,7 +184,7 @@ impl Members for ApiService {
 
     async fn accept_time(&self, request: Request<AcceptTimeRequest>) -> Reply<AcceptTimeReply> {
         let replica = self.replica()?;
-        let call = OperatorCall::begin(&request, "AcceptTime", String::new());
+        let call = OperatorCall::begin(&request, "AcceptTime");
         let accepted = replica.accept_time().await;
         let AcceptedTime { former_ms, time_ms } = call
             .finish(accepted.map_err(|error| not_applied(&error.to_string(), Hint::default())))?;

@@ -60,8 +60,14 @@ fn log_sign_in(
     let [caller, subject] =
         [user, user.or_else(named_user)].map(|user| user.map(user_name).unwrap_or_default());
     let kind = if may_have_happened(failure.as_ref()) { kind } else { AuditKind::Unauthenticated };
-    AuditedCall { caller: &caller, address: call.address(), operation, subject: &subject }
-        .log(kind, failure);
+    AuditedCall {
+        caller: &caller,
+        address: call.address(),
+        operation,
+        subject: &subject,
+        details: "",
+    }
+    .log(kind, failure);
     session
 }
 

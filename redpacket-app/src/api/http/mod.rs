@@ -111,7 +111,12 @@ async fn ready(
     State(app_cell): State<AppCell>,
     Extension(shutdown): Extension<Shutdown>,
     Query(query): Query<ReadinessQuery>,
+    request: axum::http::request::Parts,
 ) -> (StatusCode, String) {
+    if let Some((app, peer)) = app_cell.get().zip(request.extensions.get()) {
+        app.tls.identity.record_health_check(peer, &request.headers);
+    }
+
     let reasons = match (app_cell.get(), query.set.map(SetId)) {
         _ if shutdown.is_announced() => vec!["the node is stopping".to_owned()],
         (None, _) => vec!["the node is starting".to_owned()],

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use tercet_tests::single_node::free_ports;
 use tercet_tests::skipped::report_skip;
 
 use super::examples::run_behind_haproxy;
@@ -43,7 +44,12 @@ fn workers_keep_running_through_throttling_overload_a_deployment_and_a_rolling_r
         report_skip("the overload of the running applications needs strace, and root");
     }
 
-    run_behind_haproxy(&mut test, &["--queue-flag=--key-rate=60"]);
+    let issuer = format!("http://127.0.0.1:{}", free_ports()[0]);
+    test.env("ISSUER", &issuer);
+    run_behind_haproxy(
+        &mut test,
+        &["--queue-flag=--key-rate=60", &format!("--queue-flag=--oidc-issuer={issuer}")],
+    );
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::{
-    Attributes, Backoff, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber,
+    Attributes, Backoff, Command, Creator, DeadLetterCount, DeadLetterPolicy, DeliveryNumber,
     EncryptedSecret, MessageAction, NewMessage, PeekState, Publication, PublishOptions,
     QueueAddress, QueueId, QueueMachine, Rate, Reply, Schedule, ScheduleRun, SearchFilter,
     SettleAction, SubscriptionAttributes, SubscriptionEndpoint, TopicAttributes, TopicCommand,
@@ -127,7 +127,7 @@ fn create_queues(run: &mut Run<QueueMachine>) -> Queues {
         is_held: false,
         skips_next: false,
         is_paused: false,
-        creator: String::new(),
+        creator: Creator::default(),
         sealed_size: Default::default(),
     };
     run.accept("manage", &Command::PutSchedule { queue: limited, schedule });

@@ -104,8 +104,8 @@ pub(crate) struct History {
     pub(crate) deliveries: Vec<Delivery>,
     /// When the queue [`Queue::Limited`] was certainly paused.
     pub(crate) pauses: Vec<std::ops::Range<Duration>>,
-    /// When the subscription of [`Queue::Guest`] was certainly suspended.
-    pub(crate) suspensions: Vec<std::ops::Range<Duration>>,
+    /// When the subscription of [`Queue::Guest`] was certainly paused.
+    pub(crate) flow_pauses: Vec<std::ops::Range<Duration>>,
     /// How far the time of a shard may be from the true time.
     pub(crate) time_tolerance: Duration,
     /// A node has started while most clocks were wrong. Nothing may be lost, but timeouts, delays and

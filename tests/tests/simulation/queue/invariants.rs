@@ -24,7 +24,7 @@ pub(crate) fn check(history: &History) -> Vec<String> {
         only_sent_messages_arrive,
         message_ids_stay,
         receipts_rise,
-        suspensions_hold,
+        flow_pauses_hold,
     ];
     let timed: [Invariant; 11] = [
         nothing_is_stored_twice,
@@ -294,14 +294,14 @@ fn pauses_hold(index: &Index<'_>) -> Vec<String> {
     paused.map(|delivery| violation("pause", delivery, "while it was paused")).collect()
 }
 
-/// What is published while a subscription is suspended arrives only afterwards.
-fn suspensions_hold(index: &Index<'_>) -> Vec<String> {
+/// What is published while a subscription is paused arrives only afterwards.
+fn flow_pauses_hold(index: &Index<'_>) -> Vec<String> {
     let leaked = index.receives().filter(|it| it.queue == Queue::Guest).filter(|delivery| {
         let published = index.send_of(delivery).map(|sent| sent.call.began);
-        let mut suspensions = index.history.suspensions.iter();
-        suspensions.any(|it| Some(it.start) < published && delivery.call.ended < it.end)
+        let mut flow_pauses = index.history.flow_pauses.iter();
+        flow_pauses.any(|it| Some(it.start) < published && delivery.call.ended < it.end)
     });
-    leaked.map(|it| violation("ended right", it, "while its subscription was suspended")).collect()
+    leaked.map(|it| violation("paused flow", it, "while its subscription was paused")).collect()
 }
 
 /// Only the first release of a message with a visibility timeout of 0 is no failure.

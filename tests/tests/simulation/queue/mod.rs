@@ -25,6 +25,8 @@ mod invariants;
 mod notifications;
 #[cfg(feature = "slow")]
 mod overload;
+#[cfg(feature = "slow")]
+mod paused_flows;
 mod plan;
 #[cfg(feature = "slow")]
 mod planted_bugs;
@@ -40,8 +42,6 @@ mod schedules;
 mod sdk;
 mod seeds;
 mod subscriber;
-#[cfg(feature = "slow")]
-mod suspensions;
 #[cfg(feature = "slow")]
 mod tenants;
 mod transactions;

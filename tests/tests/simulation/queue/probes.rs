@@ -207,7 +207,7 @@ impl Probes {
 
     /// Returns whether any node has confirmed it within a second.
     async fn revoke_key(&self, run: &Run) -> bool {
-        let request = RevokeKeyRequest { id: self.key.id().to_owned() };
+        let request = RevokeKeyRequest { id: self.key.id().to_owned(), ..Default::default() };
         let calls = run.cluster.members().into_iter().map(async |node| {
             matches!(
                 timeout(Duration::from_secs(1), run.cluster.call(node, &request)).await,

@@ -1,10 +1,11 @@
-//! A subscription whose creator keeps losing and regaining the permission to send to its queue.
+//! A subscription that is paused whenever its creator loses the permission to send to its queue, and then resumed.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use tercet_client::Credentials;
-use tercet_proto::admin::v1::{CreateKeyRequest, GrantKeyRequest, KeyGrant};
+use tercet_proto::admin::v1::{CreateKeyRequest, FlowChoice, GrantKeyRequest, KeyGrant};
+use tercet_proto::queue::v1::{ChangeFlowsRequest, FlowChange};
 use tokio::time::sleep;
 
 use super::history::{Call, Outcome};
@@ -35,34 +36,48 @@ pub(crate) async fn subscribe_as_guest(run: &Run) -> Result<(), String> {
 }
 
 async fn set_permissions(run: &Run, permissions: &str) -> Call {
-    let id = run.guest_key.borrow().clone();
-    let request = GrantKeyRequest { id, grants: vec![grant(Queue::Guest.name(), permissions)] };
+    let request = GrantKeyRequest {
+        id: run.guest_key.borrow().clone(),
+        grants: vec![grant(Queue::Guest.name(), permissions)],
+        flows: FlowChoice::Pause.into(),
+    };
     call_any_node(run, &request).await
 }
 
-/// Takes the permission away and gives it back. A leader that is cut off from the directory learns of
-/// neither, so only the suspensions before the first fault are recorded.
-pub(crate) async fn keep_revoking(run: Rc<Run>) {
-    while run.world.phase() < Phase::Healed {
-        let revoked = set_permissions(&run, "").await;
-        let is_certain = revoked.outcome == Outcome::Applied;
-        sleep(PROPAGATION_TIME).await;
-        let is_certain = is_certain && !run.world.has_had_faults();
-        pause(1_000..4_000).await;
-        let granted = set_permissions(&run, "send").await;
-        if is_certain {
-            let suspension = revoked.ended + PROPAGATION_TIME..granted.began;
-            run.history.borrow_mut().suspensions.push(suspension);
-        }
-        pause(1_000..4_000).await;
-    }
-    run.world.clients.run(keep_granting(Rc::clone(&run)));
+async fn resume(run: &Run) -> Call {
+    let request = ChangeFlowsRequest {
+        creator: run.guest_key.borrow().clone(),
+        change: FlowChange::Resume.into(),
+        ..ChangeFlowsRequest::default()
+    };
+    call_any_node(run, &request).await
 }
 
-/// A revocation with an unknown outcome may be applied much later.
-async fn keep_granting(run: Rc<Run>) {
+/// Takes the permission away and gives it back. After a fault, an earlier resumption may be applied late, so only
+/// the pauses before the first fault are recorded.
+pub(crate) async fn keep_revoking(run: Rc<Run>) {
+    let mut is_certain = true;
+    while run.world.phase() < Phase::Healed {
+        let revoked = set_permissions(&run, "").await;
+        is_certain &= revoked.outcome == Outcome::Applied && !run.world.has_had_faults();
+        pause(1_000..4_000).await;
+
+        let granted = set_permissions(&run, "send").await;
+        let resumed = resume(&run).await;
+        if is_certain {
+            run.history.borrow_mut().flow_pauses.push(revoked.ended..resumed.began);
+        }
+
+        is_certain &= granted.outcome == Outcome::Applied && resumed.outcome == Outcome::Applied;
+        pause(1_000..4_000).await;
+    }
+    run.world.clients.run(keep_resuming(Rc::clone(&run)));
+}
+
+/// A pause with an unknown outcome may be applied much later.
+async fn keep_resuming(run: Rc<Run>) {
     loop {
-        set_permissions(&run, "send").await;
+        resume(&run).await;
         sleep(Duration::from_secs(3)).await;
     }
 }

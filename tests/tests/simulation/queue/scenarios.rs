@@ -214,7 +214,7 @@ fn health_reports_a_limit_and_bodies_are_stored_encrypted() {
 }
 
 #[test]
-fn a_subscription_stops_with_the_right_of_its_creator() {
+fn a_paused_subscription_delivers_nothing() {
     assert_holds(1, |seed| run_plan(Plan::quiet(seed, Feature::Revocations), || (), inject_faults));
 }
 

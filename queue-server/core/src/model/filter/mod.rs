@@ -22,7 +22,7 @@ use core::ops::{Bound, RangeBounds as _};
 use bytes::Bytes;
 
 use self::json::{Decimal, Json};
-use crate::limits::FILTER_BYTES_PER_STEP;
+use crate::limits::{FILTER_BYTES_PER_STEP, LOWER_CASE_COMPARISONS};
 use crate::model::message_attributes::{MessageAttribute, split_stored};
 
 /// The messages that a subscription wants.
@@ -51,8 +51,8 @@ pub(crate) enum Rule {
     OneOf(BTreeSet<String>, BTreeSet<Decimal>, usize),
     /// A text that consists of these parts, with anything between them.
     Wildcard(Vec<String>),
-    /// The rule, for a text in lower case.
-    IgnoreCase(Box<Self>),
+    /// One of these rules, for a text in lower case.
+    IgnoreCase(Vec<Self>),
     AnythingBut(Vec<Self>),
     Range(Bound<Decimal>, Bound<Decimal>),
     /// A network, and the number of bits that its addresses may differ in.
@@ -138,6 +138,14 @@ fn attribute_member(attribute: &MessageAttribute) -> Option<(String, Json)> {
 }
 
 impl Filter {
+    /// How often it may compare each value of a message.
+    pub(crate) fn comparisons(&self) -> usize {
+        match self {
+            Self::All(filters) | Self::Any(filters) => filters.iter().map(Self::comparisons).sum(),
+            Self::Condition(_, rules) => rules.iter().map(Rule::comparisons).sum(),
+        }
+    }
+
     pub(crate) fn matches(&self, input: &FilterInput, budget: &FilterBudget) -> bool {
         match self {
             Self::All(filters) => filters.iter().all(|filter| filter.matches(input, budget)),
@@ -200,15 +208,30 @@ fn collect_values<'a>(
 }
 
 impl Rule {
+    fn comparisons(&self) -> usize {
+        match self {
+            Self::AnythingBut(rules) => rules.iter().map(Self::comparisons).sum(),
+            Self::IgnoreCase(rules) => rules.len().max(LOWER_CASE_COMPARISONS),
+            _ => 1,
+        }
+    }
+
     /// Merges the rules that compare with a text or a number, so that one lookup replaces them.
     pub(crate) fn merge(rules: Vec<Self>) -> Vec<Self> {
         let (mut texts, mut numbers, mut merged) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        let mut in_lower_case = Vec::new();
         for rule in rules {
             match rule {
+                Self::IgnoreCase(rules) => in_lower_case.extend(rules),
+                Self::Wildcard(parts) if parts.len() == 1 => texts.extend(parts),
                 Self::Equals(Json::Text(text)) => drop(texts.insert(text)),
                 Self::Equals(Json::Number(number)) => drop(numbers.insert(number)),
                 rule => merged.push(rule),
             }
+        }
+
+        if !in_lower_case.is_empty() {
+            merged.push(Self::IgnoreCase(Self::merge(in_lower_case)));
         }
         if !texts.is_empty() || !numbers.is_empty() {
             let longest = texts.iter().map(String::len).max().unwrap_or(0);
@@ -244,8 +267,9 @@ impl Rule {
                 (from.as_ref(), to.as_ref()).contains(number)
             }
             (Self::Wildcard(parts), Json::Text(text)) => has_parts(text, parts).is_some(),
-            (Self::IgnoreCase(rule), Json::Text(text)) => {
-                rule.accepts(&Json::Text(lower_case(text)), budget)
+            (Self::IgnoreCase(rules), Json::Text(text)) => {
+                let value = Json::Text(lower_case(text));
+                rules.iter().any(|rule| rule.accepts(&value, budget))
             }
             (Self::Cidr(network, free_bits), Json::Text(text)) => {
                 let difference = match (network, text.parse()) {

@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 use super::json::Json;
 use super::{Field, Filter, Rule, lower_case};
 use crate::limits::{
-    MAX_FILTER_COMPLEXITY, MAX_FILTER_KEYS, MAX_FILTER_PATH_BYTES, MAX_FILTER_POLICY_BYTES,
-    MAX_WILDCARDS,
+    MAX_FILTER_COMPARISONS, MAX_FILTER_COMPLEXITY, MAX_FILTER_KEYS, MAX_FILTER_PATH_BYTES,
+    MAX_FILTER_POLICY_BYTES, MAX_WILDCARDS,
 };
 
 const IGNORE_CASE: &str = "equals-ignore-case";
@@ -36,9 +36,15 @@ pub enum FilterScope {
 bilrost::empty_state_via_for_overwrite!(FilterScope);
 
 impl FilterScope {
-    /// Checks a filter policy. Errors: the reason, for the user.
-    pub fn check_policy(self, policy: &str) -> Result<(), String> {
-        self.compile(policy).map(drop)
+    /// Checks a filter policy, and returns the number of its comparisons. Errors: the reason, for the user.
+    pub fn check_policy(self, policy: &str) -> Result<usize, String> {
+        let comparisons = self.compile(policy)?.comparisons();
+        if comparisons > MAX_FILTER_COMPARISONS {
+            return Err(format!(
+                "Filter policy is too complex: it has {comparisons} patterns, and may have {MAX_FILTER_COMPARISONS}"
+            ));
+        }
+        Ok(comparisons)
     }
 
     /// An empty text matches every message.
@@ -190,7 +196,7 @@ fn text_rule(operator: &str, operand: &Json) -> Result<Rule, String> {
         "wildcard" => wildcard_parts(&text)?,
         _ => vec![text],
     });
-    Ok(if ignores_case { Rule::IgnoreCase(Box::new(rule)) } else { rule })
+    Ok(if ignores_case { Rule::IgnoreCase(vec![rule]) } else { rule })
 }
 
 fn wildcard_parts(pattern: &str) -> Result<Vec<String>, String> {

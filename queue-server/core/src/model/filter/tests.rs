@@ -133,6 +133,6 @@ fn invalid_policies_are_refused_with_their_reason() {
         let error = Body.check_policy(policy).expect_err(policy);
         assert!(error.contains(reason), "{policy}: {error}");
     }
-    assert_eq!(Attributes.check_policy(&format!(r#"{{"a":[{}]}}"#, values(150))), Ok(()));
+    assert_eq!(Attributes.check_policy(&format!(r#"{{"a":[{}]}}"#, values(150))), Ok(1));
     assert!(Attributes.check_policy(r#"{"a":{"b":[1]}}"#).is_err());
 }

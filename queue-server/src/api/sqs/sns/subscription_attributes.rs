@@ -114,7 +114,7 @@ impl SqsCall<'_> {
         let checked = filter_scope(subscription.filter_scope())
             .unwrap_or_default()
             .check_policy(subscription.filter_policy());
-        checked.map_err(|reason| to_error(reason.into(), name))
+        checked.map(drop).map_err(|reason| to_error(reason.into(), name))
     }
 
     /// Whether any of the given attributes has another value in the subscription.

@@ -123,31 +123,16 @@ impl SqsCall<'_> {
             && !self.caller.may(Permission::Manage, &topic)
             && matches!(endpoint, Some(Endpoint::Url(_)))
         {
-            return Err(SqsErrorKind::AccessDenied
-                .because("Another key pair or role has subscribed this endpoint."));
+            return Err(
+                SqsErrorKind::AccessDenied.because("Another team has subscribed this endpoint.")
+            );
         }
-        let SubscriptionName { name, creator, .. } = twin.ok_or_else(removed)?;
+        let SubscriptionName { name, .. } = twin.ok_or_else(removed)?;
         let current = self.read_subscription(&topic, &name).await?;
         if self.changes_subscription(&current, given)? {
             return Err(invalid(
                 "Attributes Reason: Subscription already exists with different attributes",
             ));
-        }
-        // A service that starts with a new key pair takes its suspended subscription over.
-        if creator != self.caller.name() && !creator.is_empty() {
-            let request = GetSubscriptionRequest {
-                topic: topic.clone(),
-                name: name.clone(),
-                measure_bytes: false,
-            };
-            if self.call(request).await?.suspended {
-                self.call(SetSubscriptionRequest {
-                    topic: topic.clone(),
-                    name: name.clone(),
-                    ..Default::default()
-                })
-                .await?;
-            }
         }
         if current.state() != SubscriptionState::Confirmed {
             let subscription = Some(Subscription {

@@ -35,7 +35,7 @@ impl ServiceOperation for TransferLeaderRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("shard {} to {}", self.shard, self.to)))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -102,7 +102,7 @@ impl ServiceOperation for AddMemberRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("shard {} node {} at {}", self.shard, self.node, self.grpc)))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -126,7 +126,7 @@ impl ServiceOperation for PromoteMemberRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("shard {} node {}", self.shard, self.node)))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -150,7 +150,7 @@ impl ServiceOperation for RemoveMemberRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("shard {} node {}", self.shard, self.node)))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -174,7 +174,7 @@ impl ServiceOperation for AddShardRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("shard {}", self.shard)))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -188,7 +188,7 @@ impl ServiceOperation for DrainRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("drained {}", self.drained)))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -202,7 +202,7 @@ impl ServiceOperation for AcceptTimeRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(String::new()))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -216,7 +216,7 @@ impl ServiceOperation for GiveUpNodesRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("nodes {}", self.nodes.join(","))))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -230,7 +230,7 @@ impl ServiceOperation for RecoverShardRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("shard {} abandon {}", self.shard, self.abandon)))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -244,7 +244,7 @@ impl ServiceOperation for ReleaseShardRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        (!self.dry_run).then(|| Audit::Change(format!("shard {}", self.shard)))
+        (!self.dry_run).then_some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -258,7 +258,7 @@ impl ServiceOperation for PauseWritesRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("shard {}", self.shard)))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -272,7 +272,7 @@ impl ServiceOperation for ResumeWritesRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("shard {}", self.shard)))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {

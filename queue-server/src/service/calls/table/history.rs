@@ -11,17 +11,17 @@ use crate::service::access::permissions::{ALL, RequiredPermission};
 use crate::service::calls::operations::Replying;
 use crate::service::calls::operations::{CallContext, ServiceOperation};
 use crate::service::convert::add_message_id;
+use crate::service::flows;
 use crate::service::leader::forwarding::REWIND_TIMEOUT;
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::leader_call::ReplyFuture;
-use crate::service::leader::leader_call::{LeaderCall, WithCreator};
+use crate::service::leader::leader_call::{LeaderCall, WithAuthor};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::by_id;
 use crate::service::messages::by_id::CHANGE_TIMEOUT;
 use crate::service::messages::history;
 use crate::service::queues::inspection;
 use crate::service::queues::lists;
-use crate::service::topics::inflows;
 
 impl ServiceOperation for PeekRequest {
     fn permission(&self) -> RequiredPermission<'_> {
@@ -29,11 +29,7 @@ impl ServiceOperation for PeekRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Read(self.queue.clone()))
-    }
-
-    fn audit_detail(reply: &PeekReply) -> Option<String> {
-        describe_shown(&reply.messages)
+        Some(Audit::Read)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -47,11 +43,7 @@ impl ServiceOperation for SearchRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Read(self.queue.clone()))
-    }
-
-    fn audit_detail(reply: &SearchReply) -> Option<String> {
-        describe_shown(&reply.messages)
+        Some(Audit::Read)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -79,11 +71,7 @@ impl ServiceOperation for ExplainRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Read(self.queue.clone()))
-    }
-
-    fn audit_detail(reply: &ExplainReply) -> Option<String> {
-        describe_shown(reply.message.as_slice())
+        Some(Audit::Read)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -132,12 +120,7 @@ impl ServiceOperation for TailRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Read(self.queue.clone()))
-    }
-
-    fn audit_detail(reply: &TailReply) -> Option<String> {
-        let ids: Vec<String> = reply.messages.iter().map(|it| it.id.to_string()).collect();
-        (!ids.is_empty()).then(|| format!(": {}", ids.join(" ")))
+        Some(Audit::Read)
     }
 
     fn add_public_ids(reply: &mut TailReply, cluster_id: u64, _: &str) {
@@ -220,13 +203,7 @@ impl ServiceOperation for ChangeMessagesRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        let first = self.ids.first().map_or("", String::as_str);
-        let count = self.ids.len();
-        Some(Audit::Change(format!(
-            "{}: {:?} {count} from {first:.36} on",
-            self.queue,
-            self.change()
-        )))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -254,7 +231,7 @@ impl ServiceOperation for RewindRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(self.queue.clone()))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -296,23 +273,49 @@ impl LeaderCall for ListDeadLetterSourcesRequest {
     }
 }
 
-impl ServiceOperation for ListInflowsRequest {
+impl ServiceOperation for ListFlowsRequest {
     fn permission(&self) -> RequiredPermission<'_> {
-        RequiredPermission::one(Manage, if self.creator.is_empty() { &self.queue } else { ALL })
+        RequiredPermission::one(Manage, if self.queue.is_empty() { ALL } else { &self.queue })
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
-        inflows::list_inflows(context.service, self).boxed()
+        flows::list::list_flows(context.service, self).boxed()
     }
 }
 
-impl LeaderCall for ListInflowsRequest {
+impl LeaderCall for ListFlowsRequest {
     fn is_idempotent(&self) -> bool {
         true
     }
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
-        inflows::list_inflows_in(leader, self).boxed()
+        flows::list::list_flows_in(leader, self).boxed()
+    }
+}
+
+impl ServiceOperation for ChangeFlowsRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        let name =
+            if self.creator.is_empty() { flows::list::source_name(&self.source) } else { ALL };
+        RequiredPermission::one(Manage, name)
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        Some(Audit::Change)
+    }
+
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
+        flows::changes::change_flows(context.service, self).boxed()
+    }
+}
+
+impl LeaderCall for ChangeFlowsRequest {
+    fn is_idempotent(&self) -> bool {
+        self.change() != FlowChange::Delete
+    }
+
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        flows::changes::change_flows_in(leader, self).boxed()
     }
 }
 
@@ -322,17 +325,17 @@ impl ServiceOperation for CutInflowRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("{:.400} to queue {}", self.source, self.queue)))
+        (!self.dry_run).then_some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
-        inflows::cut_inflow(context.service, self).boxed()
+        flows::changes::cut_inflow(context.service, self).boxed()
     }
 }
 
 impl LeaderCall for CutInflowRequest {
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
-        inflows::cut_inflow_in(leader, self).boxed()
+        flows::changes::cut_inflow_in(leader, self).boxed()
     }
 }
 
@@ -353,12 +356,7 @@ impl ServiceOperation for StartRedriveRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        let to = if self.target.is_empty() { "their sources" } else { self.target.as_str() };
-        let action = if self.delete { "deleted".to_owned() } else { format!("to {to}") };
-        let tenant = self.filter.as_ref().map(|it| &it.tenant).filter(|it| !it.is_empty());
-        let of_tenant = tenant.map(|it| format!(", tenant {it:.128},")).unwrap_or_default();
-        // A dry run changes nothing.
-        (!self.dry_run).then(|| Audit::Change(format!("{}{of_tenant} {action}", self.queue)))
+        (!self.dry_run).then_some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -366,7 +364,7 @@ impl ServiceOperation for StartRedriveRequest {
     }
 }
 
-impl LeaderCall for WithCreator<StartRedriveRequest> {
+impl LeaderCall for WithAuthor<StartRedriveRequest> {
     fn target(&self) -> Option<(NameKind, &str)> {
         Some((NameKind::Queue, &self.call.queue))
     }
@@ -382,7 +380,7 @@ impl ServiceOperation for StopRedriveRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(self.queue.clone()))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -422,10 +420,4 @@ impl LeaderCall for GetRedriveRequest {
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
         history::get_redrive_in(leader, self).boxed()
     }
-}
-
-/// The ids of the messages whose bodies a reply shows, for the audit log.
-fn describe_shown(messages: &[PeekedMessage]) -> Option<String> {
-    let ids: Vec<&str> = messages.iter().map(|it| it.message_id.as_str()).collect();
-    (!ids.is_empty()).then(|| format!(": {}", ids.join(" ")))
 }

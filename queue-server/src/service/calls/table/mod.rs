@@ -18,7 +18,7 @@ use tercet_proto::queue::v1::*;
 use super::forwarded_calls::{Handler, handler};
 use crate::service::cluster::problems::ShardProblemsRequest;
 use crate::service::convert::SettleRequest;
-use crate::service::leader::leader_call::WithCreator;
+use crate::service::leader::leader_call::WithAuthor;
 use crate::service::leader::merging::Group;
 use crate::service::messages::notifications::SignRequest;
 use crate::service::messages::receive::ReturnMessagesRequest;
@@ -43,10 +43,10 @@ pub(super) static LEADER_CALLS: &[Handler] = &[
     handler::<TakeTransactionChecksRequest>(),
     handler::<ListQueuesRequest>(),
     handler::<GetQueueRequest>(),
-    handler::<WithCreator<SetQueueAttributesRequest>>(),
+    handler::<WithAuthor<SetQueueAttributesRequest>>(),
     handler::<DeleteQueueRequest>(),
     handler::<PurgeQueueRequest>(),
-    handler::<WithCreator<PutScheduleRequest>>(),
+    handler::<WithAuthor<PutScheduleRequest>>(),
     handler::<ListSchedulesRequest>(),
     handler::<DeleteScheduleRequest>(),
     handler::<PauseScheduleRequest>(),
@@ -58,11 +58,11 @@ pub(super) static LEADER_CALLS: &[Handler] = &[
     handler::<GetTopicRequest>(),
     handler::<SetTopicAttributesRequest>(),
     handler::<DeleteTopicRequest>(),
-    handler::<WithCreator<SubscribeRequest>>(),
+    handler::<WithAuthor<SubscribeRequest>>(),
     handler::<ListSubscriptionsRequest>(),
     handler::<GetSubscriptionRequest>(),
-    handler::<WithCreator<SetSubscriptionRequest>>(),
-    handler::<WithCreator<UnsubscribeRequest>>(),
+    handler::<WithAuthor<SetSubscriptionRequest>>(),
+    handler::<WithAuthor<UnsubscribeRequest>>(),
     handler::<SearchRequest>(),
     handler::<ExplainRequest>(),
     handler::<FindMessageRequest>(),
@@ -72,9 +72,10 @@ pub(super) static LEADER_CALLS: &[Handler] = &[
     handler::<ChangeMessagesRequest>(),
     handler::<RewindRequest>(),
     handler::<ListDeadLetterSourcesRequest>(),
-    handler::<ListInflowsRequest>(),
+    handler::<ListFlowsRequest>(),
+    handler::<ChangeFlowsRequest>(),
     handler::<CutInflowRequest>(),
-    handler::<WithCreator<StartRedriveRequest>>(),
+    handler::<WithAuthor<StartRedriveRequest>>(),
     handler::<StopRedriveRequest>(),
     handler::<GetRedriveRequest>(),
     handler::<OutboxStatusRequest>(),

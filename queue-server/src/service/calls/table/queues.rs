@@ -13,9 +13,9 @@ use crate::service::access::permissions::{ALL, RequiredPermission};
 use crate::service::calls::operations::Replying;
 use crate::service::calls::operations::{CallContext, ServiceOperation};
 use crate::service::calls::request_ids::bind_idempotency_key;
-use crate::service::leader::forwarding::at_leader;
+use crate::service::leader::forwarding::{at_leader, at_leader_as};
 use crate::service::leader::leader_call::ReplyFuture;
-use crate::service::leader::leader_call::{LeaderCall, WithCreator};
+use crate::service::leader::leader_call::{LeaderCall, WithAuthor};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::schedules;
 use crate::service::queues::admin;
@@ -40,11 +40,7 @@ impl ServiceOperation for CreateQueueRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!(
-            "{}{}",
-            self.queue,
-            describe_dead_letters(self.attributes.as_ref())
-        )))
+        Some(Audit::Change)
     }
 
     fn run(self, CallContext { service, caller }: CallContext<'_>) -> impl Replying<Self> {
@@ -60,7 +56,7 @@ impl ServiceOperation for CreateQueueRequest {
                 )?;
                 caller.authorize(Self::NAME, &needed)?;
             }
-            admin::create_queue(service, self, caller.as_creator()).await
+            admin::create_queue(service, self, caller).await
         })
     }
 }
@@ -123,25 +119,15 @@ impl ServiceOperation for SetQueueAttributesRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        if self.dry_run {
-            return None;
-        }
-
-        let part = if self.overrides.is_empty() { "" } else { "overrides of " };
-        Some(Audit::Change(format!(
-            "{part}{}{}{}",
-            self.queue,
-            describe_overrides(&self.overrides),
-            describe_dead_letters(self.attributes.as_ref())
-        )))
+        (!self.dry_run).then_some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
-        at_leader(context.service, WithCreator::of(context.caller, self)).boxed()
+        at_leader_as(context.service, context.caller, self).boxed()
     }
 }
 
-impl LeaderCall for WithCreator<SetQueueAttributesRequest> {
+impl LeaderCall for WithAuthor<SetQueueAttributesRequest> {
     fn target(&self) -> Option<(NameKind, &str)> {
         Some((NameKind::Queue, &self.call.queue))
     }
@@ -157,7 +143,7 @@ impl ServiceOperation for DeleteQueueRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(self.queue.clone()))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -181,7 +167,7 @@ impl ServiceOperation for PurgeQueueRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(self.queue.clone()))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -205,16 +191,15 @@ impl ServiceOperation for PutScheduleRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        let name = self.schedule.as_ref().map_or("", |schedule| &schedule.name);
-        Some(Audit::Change(format!("{name:.80} of {}", self.queue)))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
-        at_leader(context.service, WithCreator::of(context.caller, self)).boxed()
+        at_leader_as(context.service, context.caller, self).boxed()
     }
 }
 
-impl LeaderCall for WithCreator<PutScheduleRequest> {
+impl LeaderCall for WithAuthor<PutScheduleRequest> {
     fn target(&self) -> Option<(NameKind, &str)> {
         Some((NameKind::Queue, &self.call.queue))
     }
@@ -234,7 +219,7 @@ impl ServiceOperation for ListSchedulesRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Read(self.queue.clone()))
+        Some(Audit::Read)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -262,7 +247,7 @@ impl ServiceOperation for DeleteScheduleRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("{} of {}", self.name, self.queue)))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -286,7 +271,7 @@ impl ServiceOperation for PauseScheduleRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("{} of {}", self.name, self.queue)))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -310,7 +295,7 @@ impl ServiceOperation for RunScheduleRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("{} of {}", self.name, self.queue)))
+        Some(Audit::Change)
     }
 
     fn identify(&mut self, caller: &Caller) {
@@ -346,7 +331,7 @@ impl ServiceOperation for MigrateQueueRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("{} to shard {}", self.queue, self.shard)))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -370,7 +355,7 @@ impl ServiceOperation for CancelMigrationRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(self.queue.clone()))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -410,26 +395,4 @@ impl LeaderCall for GetMigrationRequest {
 
 fn dead_letter_queue(attributes: &QueueAttributes) -> [&str; 1] {
     [attributes.dead_letter.as_ref().map_or("", |policy| policy.queue.as_str())]
-}
-
-/// What a change does to the dead-letter policy, for the audit log.
-fn describe_dead_letters(attributes: Option<&QueueAttributes>) -> String {
-    match attributes.and_then(|it| it.dead_letter.as_ref()).map(|policy| policy.queue.as_str()) {
-        None => String::new(),
-        Some("") => ", no dead-letter queue".to_owned(),
-        Some(queue) => format!(", dead letters to {queue:.80}"),
-    }
-}
-
-/// Such as `, paused=true, max-rate of tenant acme removed`, for the audit log.
-fn describe_overrides(overrides: &[Override]) -> String {
-    const MAX_DESCRIBED: usize = 16;
-    let mut text = String::new();
-    for Override { tenant, name, value, .. } in overrides.iter().take(MAX_DESCRIBED) {
-        let tenant =
-            if tenant.is_empty() { String::new() } else { format!(" of tenant {tenant:.128}") };
-        let value = if value.is_empty() { " removed".to_owned() } else { format!("={value:.40}") };
-        text.push_str(&format!(", {name:.40}{tenant}{value}"));
-    }
-    text
 }

@@ -1,7 +1,6 @@
 //! The calls about topics and subscriptions.
 
 use futures::FutureExt as _;
-use tercet_proto::queue::v1::subscription::Endpoint;
 use tercet_proto::queue::v1::*;
 use tercet_proto::rpc::RequestMessage as _;
 use tercet_queue_core::{NameKind, Refusal};
@@ -12,9 +11,9 @@ use crate::service::access::permissions::RequiredPermission;
 use crate::service::calls::operations::Replying;
 use crate::service::calls::operations::{CallContext, ServiceOperation};
 use crate::service::convert::target_queues;
-use crate::service::leader::forwarding::at_leader;
+use crate::service::leader::forwarding::{at_leader, at_leader_as};
 use crate::service::leader::leader_call::ReplyFuture;
-use crate::service::leader::leader_call::{LeaderCall, WithCreator};
+use crate::service::leader::leader_call::{LeaderCall, WithAuthor};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::queues::admin::refuse_existing;
 use crate::service::queues::lists;
@@ -31,7 +30,7 @@ impl ServiceOperation for CreateTopicRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(self.topic.clone()))
+        Some(Audit::Change)
     }
 
     fn run(self, CallContext { service, caller }: CallContext<'_>) -> impl Replying<Self> {
@@ -103,7 +102,7 @@ impl ServiceOperation for SetTopicAttributesRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(self.topic.clone()))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -129,7 +128,7 @@ impl ServiceOperation for DeleteTopicRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(self.topic.clone()))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -159,20 +158,15 @@ impl ServiceOperation for SubscribeRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!(
-            "{} of {}{}",
-            self.name,
-            self.topic,
-            describe_targets(self.subscription.as_ref())
-        )))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
-        at_leader(context.service, WithCreator::of(context.caller, self)).boxed()
+        subscriptions::subscribe(context.service, self, context.caller).boxed()
     }
 }
 
-impl LeaderCall for WithCreator<SubscribeRequest> {
+impl LeaderCall for WithAuthor<SubscribeRequest> {
     fn target(&self) -> Option<(NameKind, &str)> {
         Some((NameKind::Topic, &self.call.topic))
     }
@@ -246,20 +240,15 @@ impl ServiceOperation for SetSubscriptionRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!(
-            "{} of {}{}",
-            self.name,
-            self.topic,
-            describe_targets(self.subscription.as_ref())
-        )))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
-        at_leader(context.service, WithCreator::of(context.caller, self)).boxed()
+        at_leader_as(context.service, context.caller, self).boxed()
     }
 }
 
-impl LeaderCall for WithCreator<SetSubscriptionRequest> {
+impl LeaderCall for WithAuthor<SetSubscriptionRequest> {
     fn target(&self) -> Option<(NameKind, &str)> {
         Some((NameKind::Topic, &self.call.topic))
     }
@@ -277,34 +266,20 @@ impl ServiceOperation for UnsubscribeRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("{} of {}", self.name, self.topic)))
+        Some(Audit::Change)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
-        at_leader(context.service, WithCreator::of(context.caller, self)).boxed()
+        at_leader_as(context.service, context.caller, self).boxed()
     }
 }
 
-impl LeaderCall for WithCreator<UnsubscribeRequest> {
+impl LeaderCall for WithAuthor<UnsubscribeRequest> {
     fn target(&self) -> Option<(NameKind, &str)> {
         Some((NameKind::Topic, &self.call.topic))
     }
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
         subscriptions::unsubscribe_in(leader, self).boxed()
-    }
-}
-
-/// Where a subscription leads, for the audit log.
-fn describe_targets(subscription: Option<&Subscription>) -> String {
-    let Some(subscription) = subscription else { return String::new() };
-    let endpoint = match &subscription.endpoint {
-        Some(Endpoint::Queue(queue)) => format!(" to queue {queue:.80}"),
-        Some(Endpoint::Url(url)) => format!(" to {:.300}", subscriptions::origin_of(url)),
-        None => String::new(),
-    };
-    match subscription.dead_letter_queue.as_str() {
-        "" => endpoint,
-        queue => format!("{endpoint}, dead letters to {queue:.80}"),
     }
 }

@@ -2,32 +2,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tercet_admin::problem_list::ProblemKind;
+use tercet_admin::problem_list::{CRITICAL, ProblemKind};
 use tercet_machine::TimestampMs;
 use tercet_proto::admin::v1::Problem;
-use tercet_proto::queue::v1::Inflow;
-use tercet_queue_core::{BlockedMessages, BlockedReason, QueueMachine, SubscriptionStatus};
+use tercet_queue_core::{
+    BlockedMessages, BlockedReason, Flow, QueueId, QueueMachine, SubscriptionStatus,
+};
 use tercet_replica::RaftGroup;
 
 use super::texts::{command, duration, of_queue, of_topic, plural};
-use crate::node::Node;
-use crate::service::access::flows::Rights;
 use crate::service::error::ServiceResult;
+use crate::service::flows::list::subscription_or_policy;
 use crate::service::parts::problem_list::{DeadLetterRoute, ShardProblems};
-use crate::service::topics::inflows;
 
 /// A subscription is failing once none of its deliveries has succeeded for this long.
 const MIN_FAILING_MS: u64 = 60_000;
 
 pub(super) fn add_to_report(
-    node: &Node,
     shard: &RaftGroup<QueueMachine>,
     report: &mut ShardProblems,
 ) -> ServiceResult<()> {
-    let rights = Rights::of(node);
     let problems = shard.read_stale(|view| {
         let machine = view.machine;
-        let blocked = machine.blocked().into_iter().filter_map(|it| not_delivered(&it, view.now));
+        let blocked = machine.blocked().into_iter().map(|it| not_delivered(&it, view.now));
         let subscriptions =
             machine.topic_names().flat_map(|(id, _)| machine.subscription_names(id));
         let failing = subscriptions.filter_map(|(queue, _)| {
@@ -35,8 +32,11 @@ pub(super) fn add_to_report(
             dropping(&status, machine.recently_expired(queue, view.now))
                 .or_else(|| failing(&status, view.now))
         });
-        let suspended = inflows::suspended(machine, rights).map(|flow| suspended(&flow));
-        one_for_each_reason(blocked.chain(failing).chain(suspended))
+        let paused = machine
+            .flows()
+            .filter(|(_, flow)| flow.is_paused)
+            .map(|(id, flow)| paused(machine, id, &flow));
+        one_for_each_reason(blocked.chain(failing).chain(paused))
     })?;
     report.problems.extend(problems);
     report.dead_letter_routes.extend(shard.with_machine(dead_letter_routes)?);
@@ -68,11 +68,9 @@ fn one_for_each_reason(problems: impl Iterator<Item = Problem>) -> Vec<Problem> 
     with_count.collect()
 }
 
-fn not_delivered(blocked: &BlockedMessages, now: TimestampMs) -> Option<Problem> {
+fn not_delivered(blocked: &BlockedMessages, now: TimestampMs) -> Problem {
     let BlockedMessages { topic, name, target, reason, since, waiting } = blocked;
     let (advice, next) = match reason {
-        // That is listed as suspended.
-        BlockedReason::RightEnded => return None,
         BlockedReason::QueueMissing => {
             ("Create that queue.", command("queue create", &[target], &[]))
         }
@@ -87,14 +85,19 @@ fn not_delivered(blocked: &BlockedMessages, now: TimestampMs) -> Option<Problem>
     let messages =
         if *waiting == 0 { "expired messages".to_owned() } else { plural(*waiting, "message") };
     let kind = ProblemKind::NotDelivered;
-    let (source, problem) = match topic {
+    let (source, mut problem) = match topic {
         Some(topic) => (
             format!("Subscription {name}"),
             of_topic(kind, topic, "a queue does not take the messages of a subscription"),
         ),
         None => ("It".to_owned(), of_queue(kind, name, "its dead-letter queue takes no messages")),
     };
-    Some(Problem {
+    // The publisher notices nothing, and the copies wait for a day at most.
+    if topic.is_some() && *reason != BlockedReason::QueueMissing {
+        CRITICAL.clone_into(&mut problem.severity);
+    }
+
+    Problem {
         details: format!(
             "{source} has {messages} for queue {target}, and has waited for {}: {reason}.",
             duration(now.since(*since) / 1_000)
@@ -102,7 +105,7 @@ fn not_delivered(blocked: &BlockedMessages, now: TimestampMs) -> Option<Problem>
         advice: advice.to_owned(),
         command: next,
         ..problem
-    })
+    }
 }
 
 /// As in SNS, a subscription without a dead-letter queue drops what it cannot deliver.
@@ -128,7 +131,7 @@ fn of_subscription(topic: &str, name: &str) -> Problem {
 }
 
 fn failing(status: &SubscriptionStatus, now: TimestampMs) -> Option<Problem> {
-    let failure = status.failing.filter(|it| it.blocked.is_none())?;
+    let failure = status.failing.filter(|it| it.blocked.is_none() && !status.is_paused)?;
     let failing_ms = now.since(failure.since);
     let SubscriptionStatus { topic_name, name, counts, .. } = status;
     let left = counts.visible + counts.leased + counts.delayed;
@@ -145,20 +148,18 @@ fn failing(status: &SubscriptionStatus, now: TimestampMs) -> Option<Problem> {
     })
 }
 
-/// The source of a flow is `TOPIC/SUBSCRIPTION`, or begins with a queue; see [`Inflow::source`].
-fn suspended(Inflow { source, brings, creator, .. }: &Inflow) -> Problem {
-    let kind = ProblemKind::Suspended;
-    let problem = if let Some((topic, _)) = source.split_once('/') {
-        of_topic(kind, topic, "a subscription is suspended")
-    } else {
-        let queue = source.split_once(':').map_or(source.as_str(), |(queue, _)| queue);
-        of_queue(kind, queue, "a schedule, a redrive or its dead-letter policy is suspended")
+fn paused(machine: &QueueMachine, queue: QueueId, flow: &Flow<'_>) -> Problem {
+    let source = subscription_or_policy(machine, queue, flow).shown.source;
+    let kind = ProblemKind::FlowPaused;
+    let (problem, show) = match flow.subscription {
+        Some(_) => (of_topic(kind, flow.source, "a subscription is paused"), "subscription list"),
+        None => (of_queue(kind, flow.source, "its dead-letter policy is paused"), "queue describe"),
     };
+
     Problem {
-        details: format!("The {brings} of {source} wait, because {creator} has lost a permission."),
-        advice: "Grant the permission again, or hand the flows over to another key pair."
-            .to_owned(),
-        command: command("key flows", &[creator], &[]),
+        details: format!("The messages of {source} pile up until it is resumed or deleted."),
+        advice: format!("If you trust its target, run `tercet flow resume {source}`."),
+        command: command(show, &[flow.source], &[]),
         ..problem
     }
 }

@@ -5,6 +5,7 @@
 //! Invariant: no rule reads what only the leader knows. So all replicas of a shard report the same,
 //! and a failover neither raises a problem nor ends one.
 
+mod expiring;
 mod flows;
 mod queues;
 mod texts;
@@ -86,6 +87,7 @@ async fn renew(service: &QueueService, list: &mut ProblemList) {
     let is_recent = list.made_at.is_some_and(|made_at| made_at.elapsed() < MAX_GAP);
     let now_ms = service.node().replica().clock().now_ms();
     let mut of_cluster = problem_list::of_cluster(&health);
+    of_cluster.extend(expiring::key_pairs(service.node()));
     // A shard that does not serve is listed already.
     if !health.is_unavailable {
         of_cluster.extend(shards.iter().filter_map(|shard| missing_report(list, *shard)));
@@ -138,7 +140,10 @@ async fn read_replica(
     let report = tercet_runtime::run_blocking(move || {
         let mut report = ShardProblems::default();
         queues::add_to_report(&node, &shard, &mut report)?;
-        flows::add_to_report(&node, &shard, &mut report)?;
+        report
+            .problems
+            .extend(shard.read_stale(|view| expiring::overrides(view.machine, view.now))?);
+        flows::add_to_report(&shard, &mut report)?;
         ServiceResult::Ok(report)
     });
     let scan = async { report.await.map_err(ServiceError::not_applied)? };

@@ -36,6 +36,9 @@ pub(crate) struct Quotas {
     teams: RwLock<Arc<Teams>>,
     /// By the patterns of the quotas.
     meters: Mutex<BTreeMap<String, Meter>>,
+    /// The topics of this node's shards for which the disk has no more room, each with the subscription whose copies
+    /// fill it.
+    overflowing: Mutex<BTreeMap<String, String>>,
     turns: Turns,
 }
 
@@ -163,8 +166,14 @@ impl Quotas {
         })
     }
 
-    /// Fails if a quota of `name` would refuse any message. A publish asks before it runs its filters.
+    /// Fails if the topic `name` would refuse any message. A publish asks before it runs its filters.
     pub(in crate::service) fn check_not_exhausted(&self, name: &str) -> ServiceResult<()> {
+        if let Some(subscription) = self.overflowing.lock().get(name) {
+            return Err(ServiceRefusal::StorageQuotaExceeded.because(format!(
+                "the messages that wait in subscription {subscription} of topic {name} would fill the disk; its \
+                 subscriber must catch up, or the subscription must be deleted"
+            )));
+        }
         self.admit(name, MessageVolume::default())
     }
 
@@ -184,13 +193,22 @@ impl Quotas {
         self.admit_where(|pattern| is_entered(pattern, source, target), volume, 1).is_ok()
     }
 
-    /// Where the subscriptions of a topic may push.
-    pub(crate) fn push_destinations(&self, topic: &str) -> Destinations {
+    /// Where a subscription may push; see [`tercet_queue_core::SubscriptionAttributes::subscriber`]. A guest
+    /// without a team is also bound by the lists of the topic, but does not get their private networks.
+    pub(crate) fn push_destinations(&self, topic: &str, subscriber: &str) -> Destinations {
+        let own = self.listed_destinations(subscriber);
+        if subscriber == topic || self.teams().of(subscriber).is_some() {
+            return own;
+        }
+        own.limited_by(self.listed_destinations(topic))
+    }
+
+    fn listed_destinations(&self, name: &str) -> Destinations {
         let meters = self.meters.lock();
         let quotas = meters
             .values()
             .map(|meter| &meter.quota)
-            .filter(|it| matches_pattern(&it.pattern, topic));
+            .filter(|it| matches_pattern(&it.pattern, name));
         Destinations::new(quotas.filter_map(|quota| quota.push_to.as_deref()))
     }
 
@@ -208,7 +226,7 @@ impl Quotas {
     ) -> ServiceResult<Proposed> {
         command.check_sizes()?;
         let (name, work) = shard.with_machine(|machine| {
-            (machine.subject_of(command).unwrap_or_default().to_owned(), machine.work_of(command))
+            (machine.payer_of(command).unwrap_or_default().to_owned(), machine.work_of(command))
         })?;
         let teams = self.teams();
         let team = teams.of(&name);
@@ -228,7 +246,7 @@ impl Quotas {
                 checked?.map_err(|refusal| share_error(team, refusal))?;
             }
             if self.has_quota(&name)
-                && let Some(volume) = command.volume()
+                && let Some(volume) = self.volume_of(shard, &name, command)?
             {
                 // Merged sends pass only if each would pass alone.
                 let tokens =
@@ -238,6 +256,28 @@ impl Quotas {
         }
         let reply = turn.propose(shard, request, command, work).await?;
         Ok(Proposed { reply, may_receive, _creating })
+    }
+
+    /// What a command adds to the quotas of `name`. Copies for subscribers outside of them do not count.
+    fn volume_of(
+        &self,
+        shard: &RaftGroup<QueueMachine>,
+        name: &str,
+        command: &Command,
+    ) -> ServiceResult<Option<MessageVolume>> {
+        if !matches!(command, Command::Topic(_)) {
+            return Ok(command.volume(&|_| true));
+        }
+
+        let patterns: Vec<String> =
+            self.meters.lock().keys().filter(|it| matches_pattern(it, name)).cloned().collect();
+        Ok(shard.with_machine(|machine| {
+            command.volume(&|queue| {
+                let subscriber = machine.subscriber_of(queue).unwrap_or(name);
+                let is_paused = machine.flow_of(queue).is_some_and(|flow| flow.is_paused);
+                !is_paused && patterns.iter().all(|pattern| matches_pattern(pattern, subscriber))
+            })
+        })?)
     }
 
     fn has_quota(&self, name: &str) -> bool {

@@ -83,6 +83,7 @@ impl QuotaMonitor {
             loop {
                 if self.node.quotas.meters.lock().is_empty() {
                     measured.clear();
+                    self.node.quotas.overflowing.lock().clear();
                     has_quotas.notified().await;
                 }
                 self.measure_led_shards(&mut measured);
@@ -109,6 +110,11 @@ impl QuotaMonitor {
         };
         let results: Vec<_> =
             tercet_runtime::run_in_place(|| led.iter().filter_map(measure).collect());
+
+        let usable_bytes = led.first().map_or(u64::MAX, RaftGroup::usable_disk_bytes);
+        let overflowing = measured.values().flat_map(|shard| shard.overflowing(usable_bytes));
+        *self.node.quotas.overflowing.lock() = overflowing.collect();
+
         let mut meters = meters.lock();
         for (pattern, admitted) in patterns.iter().zip(admitted) {
             let Some(meter) = meters.get_mut(pattern) else { continue };

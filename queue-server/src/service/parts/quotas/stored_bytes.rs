@@ -4,10 +4,12 @@
 //! therefore reads the rows of each queue that has changed, at a bounded rate. Until the next pass
 //! has ended, it adds the bytes that were sent, and takes deleted messages to be of average size.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use tercet_queue_core::limits::SEAL_BYTES;
-use tercet_queue_core::{Measurement, MessageVolume, QueueId, QueueMachine, StoredMessages};
+use tercet_queue_core::{
+    Measurement, MessageVolume, QueueId, QueueMachine, StoredMessages, matches_pattern,
+};
 use tercet_replica::RaftGroup;
 
 /// The measured queues of one shard.
@@ -16,6 +18,45 @@ pub(super) struct StoredBytes {
     queues: BTreeMap<QueueId, MeasuredQueue>,
     /// The queues take turns; this one had the last.
     last_turn: QueueId,
+    copies: Vec<WaitingCopies>,
+}
+
+/// The copies that wait in a subscription.
+struct WaitingCopies {
+    queue: QueueId,
+    counters: StoredMessages,
+    topic: String,
+    subscription: String,
+    subscriber: String,
+    is_pushed: bool,
+    is_paused: bool,
+}
+
+impl WaitingCopies {
+    fn of_shard(machine: &QueueMachine) -> Vec<Self> {
+        let copies = machine.stored_copies().filter_map(|(queue, counters)| {
+            let flow = machine.flow_of(queue)?;
+            Some(Self {
+                queue,
+                counters,
+                topic: flow.source.to_owned(),
+                subscription: flow.subscription?.to_owned(),
+                subscriber: machine.subscriber_of(queue)?.to_owned(),
+                is_pushed: flow.endpoint.is_none(),
+                is_paused: flow.is_paused,
+            })
+        });
+        copies.collect()
+    }
+
+    /// Copies for a queue of another team count only once they are there. Otherwise they would use up the room
+    /// for which they wait. Those of a paused subscription do not count, because nobody can consume them.
+    fn count_against(&self, pattern: &str) -> bool {
+        self.counters.count > 0
+            && !self.is_paused
+            && matches_pattern(pattern, &self.subscriber)
+            && (self.is_pushed || matches_pattern(pattern, &self.topic))
+    }
 }
 
 #[derive(Default)]
@@ -76,11 +117,15 @@ impl StoredBytes {
         let read =
             |pattern: &String| shard.with_machine(|machine| machine.stored_messages(pattern)).ok();
         let matching: Vec<_> = patterns.iter().map(read).collect::<Option<_>>()?;
-        let ids: BTreeSet<QueueId> = matching.iter().flatten().map(|(id, _)| *id).collect();
-        self.queues.retain(|id, _| ids.contains(id));
-        for (id, counters) in matching.iter().flatten() {
-            self.queues.entry(*id).or_default().update(*counters);
+        self.copies = shard.with_machine(WaitingCopies::of_shard).ok()?;
+
+        let copies = self.copies.iter().map(|it| (it.queue, it.counters));
+        let counters: BTreeMap<_, _> = matching.iter().flatten().copied().chain(copies).collect();
+        self.queues.retain(|id, _| counters.contains_key(id));
+        for (id, counters) in counters {
+            self.queues.entry(id).or_default().update(counters);
         }
+
         for _ in 0..steps {
             let next = QueueId(self.last_turn.0 + 1);
             let mut in_turn = self.queues.range(next..).chain(self.queues.range(..next));
@@ -88,9 +133,21 @@ impl StoredBytes {
             self.queues.entry(id).and_modify(|queue| queue.measure(shard, id));
             self.last_turn = id;
         }
-        let sum = |queues: &Vec<(QueueId, StoredMessages)>| {
-            queues.iter().filter_map(|(id, _)| self.queues.get(id)).map(|queue| queue.bytes).sum()
-        };
-        Some(patterns.iter().cloned().zip(matching.iter().map(sum)).collect())
+
+        let sums = patterns.iter().zip(matching).map(|(pattern, queues)| {
+            let copies =
+                self.copies.iter().filter(|it| it.count_against(pattern)).map(|it| it.queue);
+            let queues = queues.into_iter().map(|(id, _)| id).chain(copies);
+            (pattern.clone(), queues.map(|id| self.queues[&id].bytes).sum())
+        });
+        Some(sums.collect())
+    }
+
+    /// The topic and the name of each subscription whose copies take more than the disk has left. So, like a team,
+    /// a subscription leaves as much free as it uses.
+    pub(super) fn overflowing(&self, usable_bytes: u64) -> impl Iterator<Item = (String, String)> {
+        let large =
+            self.copies.iter().filter(move |it| self.queues[&it.queue].bytes > usable_bytes);
+        large.map(|it| (it.topic.clone(), it.subscription.clone()))
     }
 }

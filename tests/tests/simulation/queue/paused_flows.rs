@@ -1,10 +1,10 @@
-//! A team loses its permissions for longer than a topic keeps messages, and while its redrive runs.
-//! Nothing moves meanwhile, health says why, and nothing is lost.
+//! The key pair of a team is revoked, and its flows are paused for longer than a topic keeps messages. Nothing
+//! moves meanwhile, and nothing is lost.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use tercet_proto::admin::v1::{CreateKeyRequest, GrantKeyRequest, KeyGrant};
+use tercet_proto::admin::v1::{CreateKeyRequest, FlowChoice, RevokeKeyRequest};
 use tercet_proto::credentials::Credentials;
 use tercet_proto::queue::v1::subscription::Endpoint;
 use tercet_proto::queue::v1::*;
@@ -23,23 +23,18 @@ const RETENTION_S: u32 = 60;
 const REDRIVEN: u64 = 12;
 const PROPAGATION_TIME: Duration = Duration::from_secs(2);
 /// Just before a multiple of the retention, so that a copy that is only renewed when it is due would expire.
-const SUSPENSION: Duration = Duration::from_secs(2 * RETENTION_S as u64 - 4);
-/// A little more than the longest pause between two attempts to forward.
-const RESUMPTION: Duration = Duration::from_secs(62);
+const PAUSE: Duration = Duration::from_secs(2 * RETENTION_S as u64 - 4);
 
 struct Scenario {
     cluster: Rc<Cluster>,
     team: Credentials,
 }
 
-fn grants(permissions: &str) -> Vec<KeyGrant> {
-    vec![format!("*={permissions}").parse().expect("the grant is valid")]
-}
-
 impl Scenario {
     async fn start(cluster: Rc<Cluster>) -> Self {
         cluster.wait_until_healthy().await.expect("the cluster starts");
-        let request = CreateKeyRequest { grants: grants("manage,send"), ..Default::default() };
+        let grants = vec!["*=manage,send".parse().expect("the grant is valid")];
+        let request = CreateKeyRequest { grants, ..Default::default() };
         let key = cluster.call(1, &request).await.expect("a key pair");
         sleep(PROPAGATION_TIME).await;
         Self { cluster, team: Credentials::new(&key.id, &key.secret) }
@@ -63,12 +58,6 @@ impl Scenario {
 
     async fn as_team<R: Rpc>(&self, request: R) -> R::Reply {
         self.call(Some(&self.team), request).await
-    }
-
-    async fn grant(&self, permissions: &str) {
-        let id = self.team.id().to_owned();
-        self.as_operator(GrantKeyRequest { id, grants: grants(permissions) }).await;
-        sleep(PROPAGATION_TIME).await;
     }
 
     async fn start_flows(&self) {
@@ -133,32 +122,29 @@ impl Scenario {
 
     async fn run(&self) {
         self.start_flows().await;
-        // Its push fails, so it is in a backoff when the right ends.
+        // Its push fails, so it is in a backoff when the pause begins.
         self.publish().await;
         sleep(PROPAGATION_TIME).await;
-        self.grant("read").await;
-        let moved = self.visible("jobs").await;
-        // No copy waits for the queue yet.
-        let status = self.cluster.status().await;
-        let warnings: Vec<&String> = status.responding().flat_map(|it| &it.blocked).collect();
-        for flow in ["news/to-queue", "news/to-url", "dead:redrive"] {
-            let is_named = warnings.iter().any(|line| line.starts_with(flow));
-            self.expect(is_named, &format!("hidden suspension: {flow} is not in {warnings:?}"));
-        }
 
+        let id = self.team.id().to_owned();
+        self.as_operator(RevokeKeyRequest { id: id.clone(), flows: FlowChoice::Pause.into() })
+            .await;
         self.publish().await;
-        sleep(SUSPENSION).await;
-        self.expect(self.visible("jobs").await == moved, "ended right: the redrive goes on");
+        sleep(PAUSE).await;
 
-        self.grant("manage,send").await;
+        let left = self.visible("dead").await;
+        self.expect(left > 0, "paused flow: the redrive goes on");
+        self.expect(
+            left + self.visible("jobs").await == REDRIVEN,
+            "lost: a message of the redrive",
+        );
+        self.expect(self.visible("inbox").await == 1, "paused flow: a copy has arrived");
+
+        let change = FlowChange::Resume.into();
+        self.as_operator(ChangeFlowsRequest { creator: id, change, ..Default::default() }).await;
         sleep(Duration::from_secs(5)).await;
         self.expect(self.subscription("to-url").await.waiting == 2, "lost: the copy for a URL");
-        sleep(RESUMPTION).await;
         self.expect(self.visible("inbox").await == 2, "lost: the copy for a queue");
-        self.expect(
-            self.visible("jobs").await == REDRIVEN,
-            "progress: the redrive does not resume",
-        );
     }
 }
 
@@ -171,6 +157,6 @@ fn run_scenario(seed: u64) -> Report {
 }
 
 #[test]
-fn suspended_flows_lose_nothing_and_resume() {
+fn paused_flows_lose_nothing_and_resume() {
     assert_holds(1, run_scenario);
 }

@@ -1,0 +1,90 @@
+//! Stores the keys of a node as encrypted credentials of systemd. Only the TPM of the host can open them, so a copy
+//! of its disk shows no message. systemd gives them to the service in memory.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use toml::Table;
+
+use super::format::{Files, Server};
+use super::programs::{run, run_with_input};
+use super::render::key_files;
+use crate::error::Error;
+
+fn encrypted_name(file: &str) -> String {
+    format!("{file}.cred")
+}
+
+/// Whether an earlier installation has encrypted them.
+pub(super) fn are_in_use(server: &Server) -> bool {
+    Path::new(&server.path(&encrypted_name(server.data_key_file))).exists()
+}
+
+/// Whether keys in clear are on the same file system as the data.
+pub(super) fn are_needed(server: &Server) -> bool {
+    let [keys, data] =
+        [server.folder, server.data].map(|path| fs::metadata(path).map(|it| it.dev()).ok());
+    keys == data && !are_in_use(server)
+}
+
+/// Replaces the keys among `files` by their encrypted form, and makes `settings` name the credentials.
+pub(super) fn encrypt(
+    server: &Server,
+    settings: &mut Table,
+    files: &mut Files,
+) -> Result<(), Error> {
+    for (setting, file) in key_files(server) {
+        let Some(key) = files.remove(*file) else { continue };
+        // Without registers, the node still starts after an update of the firmware.
+        let arguments = ["encrypt", "--with-key=tpm2", "--tpm2-pcrs=", "--name", file, "-", "-"];
+        let encrypted = run_with_input("systemd-creds", &arguments, &key).map_err(|error| {
+            Error::Other(format!(
+                "{error}\nnothing was changed; encrypted keys need systemd 250 and a TPM 2.0"
+            ))
+        })?;
+
+        files.insert(encrypted_name(file), encrypted);
+        settings.insert(
+            (*setting).to_owned(),
+            format!("/run/credentials/{}.service/{file}", server.unit).into(),
+        );
+    }
+    Ok(())
+}
+
+/// Returns `None` if the host lacks such a key, or has another TPM by now.
+pub(super) fn decrypt(server: &Server, file: &str) -> Option<String> {
+    let path = Some(server.path(&encrypted_name(file))).filter(|path| Path::new(path).exists())?;
+    run("systemd-creds", &["decrypt", "--name", file, &path, "-"]).ok()
+}
+
+/// Makes the service load the encrypted files.
+pub(super) fn add_to_unit(server: &Server) -> Result<(), Error> {
+    let mut text = "# Written by `tercet install`.\n[Service]\n".to_owned();
+    // Older versions of systemd open a credential with the devices that the service may use.
+    text += "DeviceAllow=char-tpm rw\n";
+    for (_, file) in key_files(server) {
+        text += &format!("LoadCredentialEncrypted={file}:{}\n", server.path(&encrypted_name(file)));
+    }
+
+    let folder = PathBuf::from(format!("/etc/systemd/system/{}.service.d", server.unit));
+    fs::create_dir_all(&folder).map_err(Error::on(&folder))?;
+    fs::write(folder.join("keys.conf"), text).map_err(Error::on(&folder))?;
+    run("systemctl", &["daemon-reload"]).map(drop)
+}
+
+/// Deletes the keys that an earlier installation has stored in clear.
+pub(super) fn remove_clear_keys(server: &Server) -> Result<(), Error> {
+    for (_, file) in key_files(server) {
+        let path = PathBuf::from(server.path(file));
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                return Err(Error::on(&path)(error));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}

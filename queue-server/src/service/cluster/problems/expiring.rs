@@ -1,0 +1,118 @@
+//! The rules for what ends at a set time: key pairs, their former secrets, and overrides. The health of the
+//! cluster has the certificates.
+
+use tercet_admin::problem_list::{CRITICAL, ProblemKind};
+use tercet_machine::TimestampMs;
+use tercet_proto::admin::v1::Problem;
+use tercet_queue_core::{Override, QueueMachine};
+use tercet_queue_directory::KeyPair;
+
+use super::texts::{command, duration, of_queue};
+use crate::node::Node;
+use crate::service::convert::wire_override;
+
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+/// As for a certificate, the end of a key pair is a warning from the first, and critical from the second.
+const KEY_WARNING_MS: u64 = 30 * DAY_MS;
+const KEY_CRITICAL_MS: u64 = 7 * DAY_MS;
+/// A key pair is in use if it was used so recently. That includes the one of a monthly job.
+const KEY_IN_USE_MS: u64 = 35 * DAY_MS;
+/// The same for a former secret, and a daily job.
+const SECRET_IN_USE_MS: u64 = DAY_MS + HOUR_MS;
+/// The end of a former secret is a warning from this time before it.
+const SECRET_WARNING_MS: u64 = 3 * DAY_MS;
+/// What was made to last briefly is urgent only in the last of so many parts of its life.
+const LIFE_PARTS: u64 = 4;
+
+pub(super) fn key_pairs(node: &Node) -> Vec<Problem> {
+    let read = node.directory().and_then(|directory| {
+        let problems = directory.read_stale(|view| {
+            let pairs = view.machine.key_pairs();
+            pairs
+                .flat_map(|pair| [key_pair(pair, view.now), former_secret(pair, view.now)])
+                .flatten()
+                .collect()
+        });
+        problems.ok()
+    });
+    read.unwrap_or_default()
+}
+
+/// It stays for a day after the end, because a program that is locked out shows nowhere else.
+fn key_pair(pair: &KeyPair, now: TimestampMs) -> Option<Problem> {
+    let end = pair.expires?;
+    let unused_ms = now.since(pair.last_used?);
+    if end.since(now) >= KEY_WARNING_MS || now.since(end) >= DAY_MS || unused_ms >= KEY_IN_USE_MS {
+        return None;
+    }
+
+    let is_close = end.since(now) < KEY_CRITICAL_MS.min(end.since(pair.created) / LIFE_PARTS);
+    Some(Problem {
+        reason: format!("key pair {} is in use, and expires", name_of(pair)),
+        advice: "Extend it, or revoke it once its programs have another one.".to_owned(),
+        command: command("key update", &[&pair.id], &[("expires", "90d")]),
+        ..ending(end, now, unused_ms, is_close && unused_ms < DAY_MS)
+    })
+}
+
+fn former_secret(pair: &KeyPair, now: TimestampMs) -> Option<Problem> {
+    let ends = pair.former.iter().map(|(_, until)| *until).filter(|until| now < *until);
+    let end = ends.min()?;
+    let unused_ms = now.since(pair.former_last_used?);
+    if end.since(now) >= SECRET_WARNING_MS || unused_ms >= SECRET_IN_USE_MS {
+        return None;
+    }
+
+    let is_close = end.since(now) < end.since(pair.rotated) / LIFE_PARTS;
+    Some(Problem {
+        reason: format!("the former secret of key pair {} is in use, and expires", name_of(pair)),
+        advice: "Give the new secret to all its programs.".to_owned(),
+        command: "tercet key list".to_owned(),
+        ..ending(end, now, unused_ms, is_close && unused_ms < now.since(pair.rotated) / LIFE_PARTS)
+    })
+}
+
+fn name_of(pair: &KeyPair) -> String {
+    if pair.name.is_empty() { pair.id.clone() } else { format!("{} ({})", pair.name, pair.id) }
+}
+
+fn ending(end: TimestampMs, now: TimestampMs, unused_ms: u64, is_critical: bool) -> Problem {
+    let when = if now < end {
+        format!("It ends in {}", duration(end.since(now) / 1_000))
+    } else {
+        format!("It has ended {} ago", duration(now.since(end) / 1_000))
+    };
+
+    let mut problem = ProblemKind::Expiring.problem();
+    problem.details =
+        format!("{when}, and was last used about {} ago.", duration(unused_ms / 1_000));
+    if is_critical {
+        CRITICAL.clone_into(&mut problem.severity);
+    }
+    problem
+}
+
+/// One problem for each queue that has an override in the last part of its time.
+pub(super) fn overrides(machine: &QueueMachine, now: TimestampMs) -> Vec<Problem> {
+    let problems = machine.queue_names().filter_map(|(id, name)| {
+        machine.attributes(id)?.overrides.iter().find_map(|it| ending_override(name, it, now))
+    });
+    problems.collect()
+}
+
+fn ending_override(queue: &str, overridden: &Override, now: TimestampMs) -> Option<Problem> {
+    let end = overridden.until?;
+    let left_ms = end.since(now);
+    if left_ms >= DAY_MS.min(end.since(overridden.since) / LIFE_PARTS) {
+        return None;
+    }
+
+    let shown = wire_override(overridden);
+    Some(Problem {
+        details: format!("{}={} ends in {}.", shown.name, shown.value, duration(left_ms / 1_000)),
+        advice: "Set it again if its reason still holds.".to_owned(),
+        command: command("queue override", &[queue], &[]),
+        ..of_queue(ProblemKind::Expiring, queue, "an override ends soon")
+    })
+}
