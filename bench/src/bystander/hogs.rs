@@ -12,9 +12,9 @@ use tercet_cli::cluster_dir::{ClusterFile, NodeKind};
 use tercet_cli::connection;
 use tercet_cli::error::Error;
 use tercet_client::{
-    Client, Endpoint, Error as CallError, FilterKind, FilterScope, MigrationPhase, NewMessage,
-    NewPublication, QueueAttributes, QueueBackoff, Rate, Receive, Release, Schedule, Subscription,
-    TopicAttributes,
+    Client, DeadLetterCount, DeadLetterPolicy, Endpoint, Error as CallError, FilterKind,
+    FilterScope, MigrationPhase, NewMessage, NewPublication, QueueAttributes, QueueBackoff, Rate,
+    Receive, Release, Schedule, Subscription, TopicAttributes,
 };
 use tercet_proto::admin::v1::{Quota, SetQuotaRequest};
 use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
@@ -43,6 +43,8 @@ pub(super) enum Hog {
     DailyRates,
     /// All messages become due at the same time.
     Midnight,
+    /// All messages expire at the same time, and become dead letters.
+    Expiry,
     /// 600 schedules run into their quota.
     Schedules,
     /// 80 publishers meet a large filter policy.
@@ -123,6 +125,7 @@ impl<'a> Hogs<'a> {
             Hog::Backoff => self.fail_messages().await?,
             Hog::DailyRates => self.use_daily_rates().await?,
             Hog::Midnight => self.midnight().await?,
+            Hog::Expiry => self.expire().await?,
             Hog::Schedules => self.throttle_schedules().await?,
             Hog::Filters => self.match_filters().await?,
             Hog::Cron => self.search_cron().await?,
@@ -209,6 +212,46 @@ impl<'a> Hogs<'a> {
         self.serves_others(QUEUE, "tenants have used up their rate").await
     }
 
+    async fn expire(&self) -> Result<Goal, CallError> {
+        const QUEUE: &str = "hog-expiry";
+        const DEAD: &str = "hog-dead";
+        const MIN_RETENTION_S: u32 = 60;
+        let policy = DeadLetterPolicy {
+            queue: DEAD.to_owned(),
+            count: DeadLetterCount::Received.into(),
+            max_times: 3,
+        };
+        self.client.create_queue(DEAD, QueueAttributes::default()).await?;
+        self.client
+            .create_queue(
+                QUEUE,
+                QueueAttributes { dead_letter: Some(policy), ..Default::default() },
+            )
+            .await?;
+
+        let count = self.settings.messages;
+        let send_batch = async |numbers: Range<u64>| {
+            self.client
+                .send(QUEUE, numbers.map(|_| message(String::new())).collect())
+                .await
+                .map(drop)
+        };
+        Self::in_batches(count, send_batch).await?;
+        sleep(Duration::from_secs(MIN_RETENTION_S.into())).await;
+
+        let began = Instant::now();
+        let shorter = QueueAttributes { retention_s: Some(MIN_RETENTION_S), ..Default::default() };
+        self.client.set_queue_attributes(QUEUE, shorter).await?;
+        while self.client.get_queue(DEAD).await?.counters.unwrap_or_default().visible < count {
+            sleep(POLL_INTERVAL).await;
+        }
+        let secs = began.elapsed().as_secs_f64();
+
+        self.client.delete_queue(QUEUE).await?;
+        self.client.delete_queue(DEAD).await?;
+        Ok(done(format!("{count} expired messages became dead letters in {secs:.1} s")))
+    }
+
     async fn midnight(&self) -> Result<Goal, CallError> {
         const QUEUE: &str = "hog-midnight";
         let count = self.settings.messages;
@@ -287,9 +330,9 @@ impl<'a> Hogs<'a> {
         const NAME: &str = "hog-filters";
         self.client.create_queue(NAME, QueueAttributes::default()).await?;
         self.create_topic(NAME).await?;
-        let mut excluded: Vec<String> = (1..4_000).map(|number| format!("v{number}")).collect();
+        let mut excluded: Vec<String> = (1..150).map(|number| format!("v{number}")).collect();
         excluded.push("a".to_owned());
-        let policy = json!({"a": [{"anything-but": {"equals-ignore-case": excluded}}]});
+        let policy = json!({"a": [{"anything-but": {"suffix": excluded}}]});
         let subscription = Subscription {
             filter_policy: Some(policy.to_string()),
             filter_scope: FilterScope::Body.into(),
