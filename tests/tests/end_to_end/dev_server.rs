@@ -148,6 +148,16 @@ fn a_web_page_is_refused_unless_cors_names_its_origin() {
     );
     let by_program = server.curl("/", &["-H", "Host: sqs.example", "-d", "Action=ListQueues"]);
     assert!(by_program.ends_with(" 200"), "{by_program}");
+
+    let rebound = [
+        "-H",
+        "Host: evil.example",
+        "-H",
+        "Origin: http://evil.example",
+        "-d",
+        "Action=ListQueues",
+    ];
+    assert!(server.curl("/", &rebound).ends_with(" 403"));
 }
 
 #[test]

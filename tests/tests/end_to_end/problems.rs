@@ -285,6 +285,16 @@ fn messages_that_wait_for_a_full_dead_letter_queue_are_explained_and_survive_a_c
 }
 
 #[test]
+fn a_retention_that_is_a_time_to_live_pages_nobody() {
+    let server = DevServer::start(&[]);
+    let observer = Observer::of_test_server(&server);
+    observer.run_ok(&["queue create prices --retention 1h --drop-expired", "queue send prices a"]);
+
+    observer.advance("61m");
+    observer.expect(&[]);
+}
+
+#[test]
 fn no_change_of_settings_deletes_a_rescued_backlog_without_asking() {
     let server = DevServer::start(&[]);
     let observer = Observer::of_test_server(&server);

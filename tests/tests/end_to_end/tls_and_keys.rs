@@ -12,6 +12,7 @@ use base64::Engine as _;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde_json::Value;
+use tercet_backup::BackupKeys;
 use tercet_client::{CertReloader, Client, ClientConfig, Credentials, QueueAttributes, Receive};
 use tercet_net::{CertName, Connector, Protocol};
 use tercet_tests::local::{LocalCluster, binary};
@@ -194,6 +195,22 @@ async fn mutual_tls_cluster_survives_failover_and_certificate_renewal() {
 
     untrusted_clients_are_refused(&cluster, &operator).await;
     only_members_replicate_and_forward(&operator).await;
+    the_backup_key_counts_only_from_a_queue_node(&operator).await;
+}
+
+/// The payment nodes have that key too, and they face the internet.
+async fn the_backup_key_counts_only_from_a_queue_node(operator: &Operator) {
+    let keys = BackupKeys::read(Some(&operator.dir.join("cluster.key"))).expect("read the key");
+
+    for (node, is_refused) in [("a1", true), ("2", false)] {
+        let connector = Connector::new(Some(operator.certs(node)));
+        let mut raw =
+            RawClient::connect_with(&connector, &operator.nodes[0], Some(&keys.credentials()))
+                .await;
+        let result = raw.call("/tercet.admin.v1.Backups/PauseWrites", Bytes::new()).await;
+        let code = result.as_ref().err().map(tonic::Status::code);
+        assert_eq!(code == Some(tonic::Code::Unauthenticated), is_refused, "{node}: {result:?}");
+    }
 }
 
 /// The certificate of node 99 is valid, but that node has never joined.

@@ -151,8 +151,8 @@ fn check_audit_log(cluster: &LocalCluster, account: &str) {
     for (caller, operation, subject, outcome, count) in [
         ("", "RestrictAccount", account, "done", 2),
         ("", "CloseAccount", account, "refused", 1),
-        (loopback, "Degrade", "lists=on grabs=all", "done", 1),
-        (loopback, "Degrade", "grabs=some", "refused", 1),
+        (loopback, "Degrade", "*", "done", 1),
+        (loopback, "Degrade", "*", "refused", 1),
     ] {
         let entry = format!(
             "{caller}operation=\"{operation}\" subject=\"{subject}\" outcome=\"{outcome}\""
