@@ -163,12 +163,19 @@ impl NodeVolume {
         let deadline = Instant::now() + UNMOUNT_TIMEOUT;
         while self.require_mounted().is_ok() {
             match run("umount", &[&self.mount_point]) {
-                Ok(()) => break,
+                Ok(()) => return self.detach_elsewhere(),
                 Err(_) if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
                 Err(error) => return run("umount --lazy", &[&self.mount_point]).and(Err(error)),
             }
         }
         Ok(())
+    }
+
+    /// A mount namespace that was made meanwhile has a copy of the mount. The next mount would share that
+    /// file system, even after its power failure. Removing the mount point ends all copies.
+    fn detach_elsewhere(&self) -> Result<(), Error> {
+        let path = &self.mount_point;
+        fs::remove_dir(path).and_then(|()| fs::create_dir(path)).map_err(Error::on(path))
     }
 }
 

@@ -9,6 +9,7 @@ use tercet_tests::skipped::report_skip;
 
 use crate::chaos_scripts::{CANNOT_INJECT, run_script, script, script_command};
 use crate::checked_load::CheckedLoad;
+use crate::fixtures::KillOnDrop;
 
 const SCRIPTS: [&str; 12] = [
     "kill", "pause", "net", "disk", "fsync", "corrupt", "delay", "flood", "catch-up", "replace",
@@ -86,6 +87,9 @@ impl Drop for Volumes<'_> {
 fn power_failures_of_all_nodes_lose_no_message() {
     let cluster = LocalCluster::start();
     let Some(_volumes) = Volumes::mount(&cluster, "all") else { return };
+    // A container or another test may get copies of these mounts.
+    let namespace = Command::new("unshare").args(["--mount", "sleep", "600"]).spawn();
+    let _namespace = KillOnDrop(namespace.expect("run unshare"));
     let load = CheckedLoad::start(&cluster);
 
     let output = run_script(&cluster, "disk", &["repeat", "--target", "all", "--times", "3"]);
