@@ -301,7 +301,7 @@ pub(crate) enum SubscriptionCommand {
         confirmation: Confirmation,
     },
     /// Delete a subscription. It still delivers its waiting messages, unless that fails for a minute. A
-    /// paused one drops them.
+    /// paused one keeps them, until `tercet flow resume` or `tercet flow delete`.
     #[command(after_help = "Example: tercet subscription delete news sport")]
     Delete {
         /// Name of the topic.
@@ -453,7 +453,7 @@ pub(crate) async fn run_subscription(
             let mut loss = String::new();
             if current.paused && current.waiting > 0 {
                 loss = format!(
-                    "\nIt is paused, so its {} waiting messages are dropped.",
+                    "\nIt is paused, so its {} waiting messages stay; see: tercet flow list",
                     current.waiting
                 );
             } else if current.waiting > 0 {

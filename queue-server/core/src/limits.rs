@@ -13,8 +13,10 @@ pub const MAX_QUEUES: usize = 10_000;
 pub const MAX_TOPICS: usize = 1_000;
 /// Subscriptions of one topic (CMQ, 2023: 500).
 pub const MAX_SUBSCRIPTIONS_PER_TOPIC: usize = 500;
-/// Those of one guest. Its copies of the largest message stay below [`MAX_PUBLISH_BYTES`].
+/// Those of one guest.
 pub const MAX_GUEST_SUBSCRIPTIONS: usize = 50;
+/// All guests of a topic together may have so many times the subscriptions and comparisons of one.
+pub const GUEST_SHARES: usize = 2;
 /// Subscriptions of one shard: each has a queue.
 pub const MAX_SUBSCRIPTIONS: usize = 10_000;
 /// Live queues, those of topics and subscriptions, and deleted queues that are not erased yet.
@@ -227,7 +229,7 @@ pub const MAX_FILTER_STEPS: usize = 1 << 23;
 pub const FILTER_BYTES_PER_STEP: usize = 16;
 /// Bytes of the URL of a subscription.
 pub const MAX_URL_BYTES: usize = 2_048;
-/// Bytes that one publish writes: each message once for each matching subscription.
+/// Bytes that one publish writes: each message once for each matching subscription, except those of guests.
 pub const MAX_PUBLISH_BYTES: usize = 64 * 1024 * 1024;
 /// Copies that one publish makes.
 pub const MAX_PUBLISH_COPIES: usize = 16_384;

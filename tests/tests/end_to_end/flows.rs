@@ -154,3 +154,20 @@ fn a_leak_finds_what_later_changes_would_hide_also_without_quotas() {
     operate_line(&node, "flow delete news/his --yes");
     assert_eq!(read_json(&node, "flow list"), json!([]));
 }
+
+#[test]
+fn a_paused_subscription_that_is_deleted_keeps_its_messages() {
+    let node = start_with(&[
+        "queue create inbox",
+        "topic create news",
+        "subscription create news all --queue inbox",
+        "flow pause news/all",
+        "topic publish news a b c",
+        "subscription delete news all --yes",
+    ]);
+
+    let paused = paused_flows(&node);
+    assert_eq!(visible(&node, "inbox"), 0);
+    operate_line(&node, &format!("flow resume {}", paused[0].as_str().expect("a paused flow")));
+    wait_until("nothing was dropped", || visible(&node, "inbox") == 3);
+}

@@ -56,17 +56,40 @@ fn a_guest_has_its_own_destinations_and_limits() {
         guest.run(&format!("subscription create a-news s{number} --queue b-inbox"));
     }
     guest.is_refused("subscription create a-news more --queue b-inbox", "may have 50");
+
+    let second = Team::new(&node, &["a-news=subscribe", "b-inbox=send"]);
+    for number in 50..100 {
+        second.run(&format!("subscription create a-news s{number} --queue b-inbox"));
+    }
+    let third = Team::new(&node, &["a-news=subscribe", "b-inbox=send"]);
+    third.is_refused("subscription create a-news more --queue b-inbox", "may have 100");
+
+    // These copies are more than 64 MiB.
+    operate_line(&node, "quota delete a-*");
+    operate_line(
+        &node,
+        &format!("topic publish a-news{}", format!(" {}", "x".repeat(60_000)).repeat(12)),
+    );
 }
 
 #[cfg(feature = "slow")]
 #[test]
 fn copies_that_threaten_the_disk_stop_only_their_topic() {
+    let subscribe = "subscription create a-news lazy --queue b-inbox";
+    fill_disk_with_copies(&[&TEAMS[..], &[subscribe]].concat());
+
+    let without_quotas = &TEAMS[2..];
+    fill_disk_with_copies(&[without_quotas, &[subscribe, "flow pause a-news/lazy"]].concat());
+}
+
+#[cfg(feature = "slow")]
+fn fill_disk_with_copies(set_up: &[&str]) {
     let Some(node) = SingleNode::on_volume(300) else {
         return report_skip("a small disk needs Linux namespaces");
     };
     let node = node.wait_until_ready();
     let run = |line: &str| node.run(&line.split(' ').collect::<Vec<_>>(), None);
-    for line in TEAMS.into_iter().chain(["subscription create a-news lazy --queue b-inbox"]) {
+    for line in set_up {
         assert!(run(line).status.success(), "{line}");
     }
 

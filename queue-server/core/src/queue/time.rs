@@ -38,8 +38,11 @@ impl Queue {
         self.definition.attributes.is_flow_paused && self.kind != QueueKind::Named
     }
 
-    /// When the retention of a message ends.
+    /// When the retention of a message ends. A paused policy drops nothing, because its dead letters wait here.
     pub(crate) fn expiry(&self, enqueued: TimestampMs) -> TimestampMs {
+        if self.definition.attributes.is_flow_paused && self.definition.attributes.drop_expired {
+            return NEVER;
+        }
         self.time_of_age(enqueued, self.definition.attributes.retention_ms())
     }
 

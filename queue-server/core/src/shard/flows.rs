@@ -64,8 +64,8 @@ impl QueueMachine {
 
             queue.unblock_dead_letters();
             queue.counters.failing = None;
-            // A queue with a name keeps the retention that its owner has chosen.
-            if queue.kind != QueueKind::Named {
+            // In other queues, what is past its retention becomes a dead letter.
+            if queue.kind != QueueKind::Named || queue.definition.attributes.drop_expired {
                 queue.counters.resumed_at = now;
             }
         });

@@ -180,8 +180,20 @@ impl QueueMachine {
             Refusal::TooManyLanes
                 .unless(lanes == 0 || queue.has_lane_capacity(lanes, self.free_lanes()))?;
         }
+
+        let own_bytes = messages
+            .iter()
+            .zip(matches)
+            .map(|(message, queues)| message.size().saturating_mul(self.count_own(queues)))
+            .fold(0, usize::saturating_add);
         Refusal::PublishTooLarge
-            .unless(sum(|_| 1) <= MAX_PUBLISH_COPIES && sum(Publication::size) <= MAX_PUBLISH_BYTES)
+            .unless(sum(|_| 1) <= MAX_PUBLISH_COPIES && own_bytes <= MAX_PUBLISH_BYTES)
+    }
+
+    /// How many of these subscriptions belong to no guest. Guests must not make a message too large to publish.
+    fn count_own(&self, queues: &[QueueId]) -> usize {
+        let subscriptions = queues.iter().filter_map(|queue| self.topics.subscriptions.get(queue));
+        subscriptions.filter(|it| it.attributes.guest_team.is_none()).count()
     }
 
     /// Adds a copy to the queue of a subscription, and passes it on if that needs no tick.

@@ -97,6 +97,33 @@ fn removing_a_paused_policy_drops_none_of_the_messages_that_it_has_kept() {
 }
 
 #[test]
+fn a_paused_policy_keeps_its_dead_letters_also_with_drop_expired() {
+    let (mut shard, _) = with_topic();
+    let mut remote = TestShard::with_id(REMOTE);
+    let dead = shard.create("dead", Attributes::default());
+    let dead_letter = Some(DeadLetterPolicy {
+        queue: "dead".to_owned(),
+        shard: None,
+        count: DeadLetterCount::Age,
+        limit: 600,
+    });
+    let queue = shard
+        .create("jobs", Attributes { dead_letter, drop_expired: true, ..Attributes::default() });
+
+    shard.run_topic(TopicCommand::PauseFlow { queue, is_paused: true });
+    shard.send(queue, &[("kept", 0)]);
+    for _ in 0..60 {
+        shard.advance_ms(DAY_MS / 2);
+        run_until_idle(&mut shard, &mut remote);
+    }
+
+    shard.run_topic(TopicCommand::PauseFlow { queue, is_paused: false });
+    shard.advance_ms(600_000);
+    run_until_idle(&mut shard, &mut remote);
+    assert_eq!(shard.peek(dead, PeekState::Visible).len(), 1);
+}
+
+#[test]
 fn a_copy_follows_within_seconds_when_the_quota_has_room_again() {
     let (mut shard, topic) = with_topic();
     let mut remote = TestShard::with_id(REMOTE);

@@ -1,6 +1,6 @@
 //! Refuses a subscription that is too costly when it is made or changed, so that no publish fails because of it.
 
-use tercet_queue_core::limits::{MAX_GUEST_COMPARISONS, MAX_GUEST_SUBSCRIPTIONS};
+use tercet_queue_core::limits::{GUEST_SHARES, MAX_GUEST_COMPARISONS, MAX_GUEST_SUBSCRIPTIONS};
 use tercet_queue_core::{Refusal, SubscriptionAttributes};
 
 use crate::service::access::author::Author;
@@ -29,7 +29,7 @@ pub(super) async fn check_policy(
         .map_err(|reason| invalid(&reason))
 }
 
-/// Checks that a guest stays within its limits if its subscription `name` has so many comparisons. Refuses:
+/// Checks that a guest, and all guests together, stay within their limits if its subscription `name` has so many comparisons. Refuses:
 /// `TooManySubscriptions`, `FilterPolicyInvalid`.
 pub(super) async fn check_guest_share(
     ShardLeader { service, shard }: ShardLeader<'_>,
@@ -42,21 +42,39 @@ pub(super) async fn check_guest_share(
     let node = service.node();
     let teams = node.quotas.teams();
 
-    let policies: Vec<_> = shard.with_machine(|machine| {
-        let all = machine.topic_id(topic).into_iter().flat_map(|id| machine.subscription_names(id));
-        let others = all
-            .filter(|(_, other)| *other != name)
-            .filter_map(|(queue, _)| machine.subscription_attributes(queue));
-        let own = others.filter(|it| {
-            it.guest_team
-                .as_ref()
-                .is_some_and(|team| author.has_made(&it.creator.credential, team, &teams))
-        });
-        own.map(|it| (it.filter_scope, it.filter_policy.clone())).collect()
+    let mut own = Vec::new();
+    let mut all = Vec::new();
+    shard.with_machine(|machine| {
+        let names =
+            machine.topic_id(topic).into_iter().flat_map(|id| machine.subscription_names(id));
+        for (queue, _) in names.filter(|(_, other)| *other != name) {
+            let Some(other) = machine.subscription_attributes(queue) else { continue };
+            let Some(team) = &other.guest_team else { continue };
+            if author.has_made(&other.creator.credential, team, &teams) {
+                own.push(other.clone());
+            }
+            all.push(other.clone());
+        }
     })?;
-    if policies.len() >= MAX_GUEST_SUBSCRIPTIONS {
+
+    run_on(&node.pool, &node.quotas.party_of(&team), move || {
+        check_shares(&own, comparisons, 1, "a team that does not manage a topic")?;
+        check_shares(&all, comparisons, GUEST_SHARES, "all teams that do not manage a topic")
+    })
+    .await?
+}
+
+/// Checks that `who` has room for one more subscription beside the `others`.
+fn check_shares(
+    others: &[SubscriptionAttributes],
+    comparisons: usize,
+    shares: usize,
+    who: &str,
+) -> ServiceResult<()> {
+    let max_subscriptions = shares * MAX_GUEST_SUBSCRIPTIONS;
+    if others.len() >= max_subscriptions {
         let text = format!(
-            "a team that does not manage a topic may have {MAX_GUEST_SUBSCRIPTIONS} subscriptions of it"
+            "{who} may have {max_subscriptions} subscriptions of it; its owner can make more"
         );
         return Err(ServiceError::Refused { number: Refusal::TooManySubscriptions.number(), text });
     }
@@ -64,16 +82,14 @@ pub(super) async fn check_guest_share(
         return Ok(());
     }
 
-    let party = node.quotas.party_of(&team);
-    let counted = run_on(&node.pool, &party, move || {
-        policies.iter().filter_map(|(scope, policy)| scope.check_policy(policy).ok()).sum::<usize>()
-    });
-
-    let total = comparisons + counted.await?;
-    if total > MAX_GUEST_COMPARISONS {
+    let counts =
+        others.iter().filter_map(|it| it.filter_scope.check_policy(&it.filter_policy).ok());
+    let total = comparisons + counts.sum::<usize>();
+    let max_total = shares * MAX_GUEST_COMPARISONS;
+    if total > max_total {
         return Err(invalid(&format!(
-            "your team's policies on this topic would have {total} patterns together, and may have \
-             {MAX_GUEST_COMPARISONS}; all exact values of a key count as one"
+            "the policies of {who} would have {total} patterns together, and may have {max_total}; all exact \
+             values of a key count as one"
         )));
     }
     Ok(())

@@ -181,12 +181,9 @@ pub(in crate::service) async fn unsubscribe_in(
     WithAuthor { call, author }: WithAuthor<UnsubscribeRequest>,
 ) -> ServiceResult<UnsubscribeReply> {
     let _changing = begin_change(leader, &call.topic).await?;
-    let current = check_owner(leader, &call.topic, &call.name, &author).await?;
-    let command = match current {
-        // It would keep its messages for ever.
-        Some(status) if status.is_paused => TopicCommand::DropSubscription { queue: status.queue },
-        _ => TopicCommand::Unsubscribe { topic: call.topic, name: call.name },
-    };
+    check_owner(leader, &call.topic, &call.name, &author).await?;
+
+    let command = TopicCommand::Unsubscribe { topic: call.topic, name: call.name };
     change_topic(leader, call.request, command).await?;
     Ok(UnsubscribeReply {})
 }

@@ -39,6 +39,8 @@ pub(crate) struct Quotas {
     /// The topics of this node's shards for which the disk has no more room, each with the subscription whose copies
     /// fill it.
     overflowing: Mutex<BTreeMap<String, String>>,
+    /// Wakes the monitor, which sleeps while there is neither a quota nor a publish.
+    has_work: tokio::sync::Notify,
     turns: Turns,
 }
 
@@ -168,6 +170,7 @@ impl Quotas {
 
     /// Fails if the topic `name` would refuse any message. A publish asks before it runs its filters.
     pub(in crate::service) fn check_not_exhausted(&self, name: &str) -> ServiceResult<()> {
+        self.has_work.notify_one();
         if let Some(subscription) = self.overflowing.lock().get(name) {
             return Err(ServiceRefusal::StorageQuotaExceeded.because(format!(
                 "the messages that wait in subscription {subscription} of topic {name} would fill the disk; its \

@@ -1,5 +1,5 @@
-//! Keeps a node's view of the quotas and of their use up to date. Without a quota it only follows
-//! the directory.
+//! Keeps a node's view of the quotas and of their use up to date. Without a quota it measures only
+//! the copies that wait in subscriptions, and only while there are publishes.
 //!
 //! Each node reports its part of the use to the leader of the directory, and gets the cluster's
 //! total back. So the number of calls does not depend on the number of shards.
@@ -66,11 +66,12 @@ impl QuotaMonitor {
                 None => sleep(DIRECTORY_PAUSE).await,
             }
         };
-        let (mut applied, has_quotas) = (directory.applied_index(), tokio::sync::Notify::new());
+        let mut applied = directory.applied_index();
+        let quotas = &self.node.quotas;
         let follow_directory = async {
             loop {
                 if load_quotas(&self.node) {
-                    has_quotas.notify_one();
+                    quotas.has_work.notify_one();
                 }
                 sleep(DIRECTORY_PAUSE).await;
                 if applied.changed().await.is_err() {
@@ -81,10 +82,8 @@ impl QuotaMonitor {
         let follow_use = async {
             let mut measured = BTreeMap::new();
             loop {
-                if self.node.quotas.meters.lock().is_empty() {
-                    measured.clear();
-                    self.node.quotas.overflowing.lock().clear();
-                    has_quotas.notified().await;
+                if quotas.meters.lock().is_empty() && quotas.overflowing.lock().is_empty() {
+                    quotas.has_work.notified().await;
                 }
                 self.measure_led_shards(&mut measured);
                 tokio::join!(self.exchange_usage(), sleep(INTERVAL));
@@ -127,6 +126,10 @@ impl QuotaMonitor {
 
     /// Exchanges the use with the leader of the directory. Without an answer the last total stays.
     async fn exchange_usage(&self) {
+        if self.node.quotas.meters.lock().is_empty() {
+            return;
+        }
+
         let led = self.node.shards().into_iter().filter(RaftGroup::is_leader);
         let led: Vec<ShardId> = led.map(|shard| shard.id()).collect();
         let usage = |(pattern, meter): (&String, &mut super::Meter)| {
