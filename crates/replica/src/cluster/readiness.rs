@@ -57,7 +57,7 @@ impl RaftNode {
     }
 
     /// A rolling restart waits for readiness, so a replica must first catch up with its leader. One
-    /// that hears no leader is waited for only briefly.
+    /// that reaches no leader is waited for only briefly.
     fn start_up_reasons(&self, statuses: &[ShardStatus]) -> Vec<String> {
         let count = self.shard_count();
         if count == 0 {
@@ -68,9 +68,7 @@ impl RaftNode {
         for id in (0..=count).map(ShardId) {
             let reason = match statuses.iter().find(|status| status.shard == id) {
                 None if self.is_due(id) => "the replica is not open yet",
-                Some(status)
-                    if is_catching_up(status) && (is_early || !status.health.is_cut_off) =>
-                {
+                Some(status) if is_catching_up(status, is_early) => {
                     "the replica has not caught up with a leader yet"
                 }
                 _ => continue,
@@ -106,8 +104,16 @@ impl RaftNode {
     }
 }
 
-fn is_catching_up(status: &ShardStatus) -> bool {
-    !status.health.has_caught_up && !status.is_non_member && status.halted.is_none()
+fn is_catching_up(status: &ShardStatus, is_early: bool) -> bool {
+    if status.is_non_member || status.halted.is_some() {
+        return false;
+    }
+
+    match status.health.has_caught_up {
+        Some(true) => false,
+        Some(false) => is_early || !status.health.is_cut_off,
+        None => is_early,
+    }
 }
 
 /// What makes the node unfit although it may reach a leader.

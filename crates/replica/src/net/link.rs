@@ -84,6 +84,8 @@ pub(super) struct Link {
     pub route: watch::Sender<Route>,
     /// The last probe has found no route.
     pub is_broken: AtomicBool,
+    /// Why the last probe of the direct route has failed.
+    pub direct_error: Mutex<String>,
     /// The probes keep finding something else, as on a link that loses many packets.
     pub is_unstable: AtomicBool,
     /// Somebody depends on `is_broken`, although there may be no traffic.
@@ -103,6 +105,7 @@ impl Link {
             address: address.to_owned(),
             route: watch::Sender::default(),
             is_broken: AtomicBool::default(),
+            direct_error: Mutex::default(),
             is_unstable: AtomicBool::default(),
             was_queried: AtomicBool::default(),
             was_requested: AtomicBool::default(),

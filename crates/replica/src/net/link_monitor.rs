@@ -168,9 +168,12 @@ impl Watched {
         self.direct_successes =
             if finding.is_direct_working { self.direct_successes + 1 } else { 0 };
         let was_broken = self.link.is_broken.swap(finding.route.is_none(), Ordering::Relaxed);
-        let node = self.link.node;
+        let node = self.link.address.as_str();
         match finding.route {
-            None if !was_broken => tracing::warn!(node, "a node cannot be reached on any route"),
+            None if !was_broken => {
+                let error = self.link.direct_error.lock().clone();
+                tracing::warn!(node, error, "a node cannot be reached on any route");
+            }
             Some(_) if was_broken => tracing::info!(node, "a node can be reached again"),
             _ => {}
         }
@@ -186,10 +189,10 @@ impl Watched {
         if *self.link.route.borrow() == route {
             return;
         }
-        let node = self.link.node;
+        let node = self.link.address.as_str();
         match route {
             Route::Direct => tracing::info!(node, "connecting to a node directly again"),
-            Route::Relayed { node: relay, .. } => {
+            Route::Relayed { address: ref relay, .. } => {
                 tracing::warn!(node, relay, "a node is reached only through another one");
             }
         }
@@ -280,7 +283,7 @@ impl Prober {
             return found;
         }
         fallback.as_mut().await;
-        matches!(*fallback, MaybeDone::Done(true)).then_some(current)
+        matches!(*fallback, MaybeDone::Done(Ok(()))).then_some(current)
     }
 
     /// The `current` route has a head start, and some more time after another one has answered.
@@ -330,24 +333,32 @@ impl Prober {
     fn probe(&self, route: Route) -> BoxFuture<'static, bool> {
         let is_patient = route != Route::Direct && self.link.fault().is_some();
         let factor = if is_patient { ROUND_TRIPS_TO_CONNECT } else { PROBE_TIMEOUT_FACTOR };
-        self.probe_channel(
-            self.links.channel_on(&self.link, route, self.further_relay).ok(),
-            factor,
-        )
+        let is_direct = route == Route::Direct;
+        let channel = self.links.channel_on(&self.link, route, self.further_relay).ok();
+        let probe = self.probe_channel(channel, factor);
+
+        let link = Arc::clone(&self.link);
+        Box::pin(async move {
+            let Err(error) = probe.await else { return true };
+            if is_direct {
+                *link.direct_error.lock() = error;
+            }
+            false
+        })
     }
 
     fn probe_channel(
         &self,
         channel: Option<Channel>,
         timeout_factor: u32,
-    ) -> BoxFuture<'static, bool> {
+    ) -> BoxFuture<'static, Result<(), String>> {
         let cluster_id = self.links.cluster_guard.own().number();
         let frame = Frame { data: Bytes::from_static(&PROBE), cluster_id, ..Frame::default() };
         let time_limit = self.links.timers.response_timeout() * timeout_factor;
         Box::pin(async move {
-            let Some(channel) = channel else { return false };
-            let mut client = ReplicationClient::new(channel);
-            matches!(timeout(time_limit, client.probe(frame)).await, Ok(Ok(_)))
+            let mut client = ReplicationClient::new(channel.ok_or("no connection")?);
+            let answer = timeout(time_limit, client.probe(frame)).await.map_err(|_| "no answer")?;
+            answer.map(drop).map_err(|status| status.message().to_owned())
         })
     }
 }

@@ -92,7 +92,7 @@ pub(super) async fn verify_other_copies<M: Machine>(
         let sent =
             shard.call_peer(ConnectionClass::Snapshot, address, Request::VerifyCopy, time_limit);
         let response = sent.await.inspect_err(|error| {
-            tracing::warn!(shard = shard.0.id.0, node, %error, "a peer cannot verify its copy");
+            tracing::warn!(shard = shard.0.id.0, node = shard.describe(node), %error, "a peer cannot verify its copy");
         });
         let index = u64::from_bytes(&response.ok()?).ok()?;
         (index >= applied).then_some((node, address))

@@ -66,8 +66,7 @@ async fn watch_leaders<M: Machine>(shard: &RaftGroup<M>) {
         let is_raft_running = tokio::select! {
             is_raft_running = wait_for_change(&mut metrics, &leader) => is_raft_running,
             () = gone => {
-                let (id, node) = (shard.0.id.0, leader.node);
-                tracing::info!(shard = id, leader = node, "the leader's process is gone");
+                tracing::info!(shard = shard.0.id.0, leader = shard.describe(leader.node), "the leader's process is gone");
                 campaign(shard, &mut metrics, &leader).await
             }
         };

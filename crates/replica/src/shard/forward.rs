@@ -119,9 +119,13 @@ impl<M: Machine> RaftGroup<M> {
 
     /// Waits until this replica has applied all that was acknowledged before the call.
     async fn catch_up_with_leader(&self, deadline: Duration) -> Result<(), ReadError> {
+        self.wait_applied(self.ask_for_read_index(deadline).await?).await
+    }
+
+    /// The index of the last entry that was acknowledged before the call, from the leader.
+    pub(super) async fn ask_for_read_index(&self, deadline: Duration) -> Result<u64, ReadError> {
         let mut request = ReadIndexRequest { shard: self };
-        let index = ask_leader(self, &mut request, &mut Retries::within(deadline)).await?;
-        self.wait_applied(index).await
+        ask_leader(self, &mut request, &mut Retries::within(deadline)).await
     }
 
     /// Waits until this replica has applied the entry at `index`. Fails once it is closed, as after

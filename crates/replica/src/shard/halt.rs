@@ -105,7 +105,11 @@ async fn transfer_halted_leadership<M: Machine>(shard: &RaftGroup<M>, halted: &H
     let best =
         candidates.max_by_key(|(hello, node)| (hello.applied, hello.max_feature_level, *node));
     if let Some((_, node)) = best {
-        tracing::warn!(shard = shard.0.id.0, node, "halted: transferring the leadership");
+        tracing::warn!(
+            shard = shard.0.id.0,
+            node = shard.describe(node),
+            "halted: transferring the leadership"
+        );
         // If this fails, the next attempt follows.
         let _ = shard.transfer_leader(Some(node)).await;
     }
@@ -150,7 +154,7 @@ impl<M: Machine> RaftGroup<M> {
                     );
                 }
                 Err(reason) => {
-                    tracing::warn!(shard = shard.0.id.0, node, %reason, "cannot send a snapshot");
+                    tracing::warn!(shard = shard.0.id.0, node = shard.describe(node), %reason, "cannot send a snapshot");
                 }
             }
             drop(permit);

@@ -1,5 +1,6 @@
 //! The health of a replica. A sick replica steps aside if a majority of the voters is healthier: it
-//! hands over its leadership, and does not campaign.
+//! hands over its leadership, and does not campaign. A drained replica does the same. Both campaign after all if
+//! the shard stays without a leader, because the others may have shorter logs.
 //!
 //! ```text
 //!  each tick ─> sick, or without a leader? ─> exchange the health with the voters ─> step aside?
@@ -22,11 +23,11 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::FutureExt as _;
+use futures::future::{join_all, join3};
 use parking_lot::Mutex;
 use tercet_machine::{Layout as _, Machine};
 use tokio::time::Instant;
@@ -34,8 +35,9 @@ use tokio::time::Instant;
 use super::errors::{Leader, ShardError};
 use super::handle::RaftGroup;
 use super::lag::CommitTimes;
+use super::leader_log::log_leaders;
 use super::membership::check_caught_up;
-use super::status::{Role, ShardStatus};
+use super::status::{Role, ShardControl as _, ShardStatus};
 use crate::disk_health::DiskHealth;
 use crate::disk_monitor::DiskMonitor;
 use crate::net::{ConnectionClass, LeaderHealth, PeerHealth, Request};
@@ -48,8 +50,9 @@ const LEADERLESS_FACTOR: u32 = 2;
 /// The part of a [`ShardStatus`] that says whether the replica works.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaHealth {
-    /// Since its start, the replica had a leader and had applied all committed entries once.
-    pub has_caught_up: bool,
+    /// Whether the replica has applied all that was committed before its start. `None` until a leader has said
+    /// how much that is.
+    pub has_caught_up: Option<bool>,
     /// No majority answers this leader, or this follower hears no leader.
     pub is_cut_off: bool,
     /// This node leads and commits, or is in contact with the leader. An election does not end that.
@@ -68,7 +71,8 @@ pub struct ReplicaHealth {
 pub(super) struct HealthState {
     disk: Arc<DiskMonitor>,
     timers: RaftTimers,
-    has_caught_up: AtomicBool,
+    /// The first read index after the start. A follower's own commit index never exceeds its log, so it would not do.
+    first_read_index: OnceLock<u64>,
     findings: Mutex<Findings>,
     commit_times: Mutex<CommitTimes>,
     /// The last report of each sick member, and when it arrived.
@@ -122,7 +126,7 @@ impl HealthState {
         Self {
             disk,
             timers,
-            has_caught_up: AtomicBool::new(false),
+            first_read_index: OnceLock::new(),
             findings: Mutex::default(),
             commit_times: Mutex::default(),
             sick_peers: Mutex::default(),
@@ -231,12 +235,10 @@ impl<M: Machine> RaftGroup<M> {
         };
         // A replica that has just started knows its last leader from its stored vote.
         let is_led = status.leader.is_some() && !is_cut_off;
-        let is_current = is_led && status.applied >= status.committed;
         let findings = *state.findings.lock();
         let stall = findings.apply.duration().max(findings.commit.duration());
         ReplicaHealth {
-            has_caught_up: state.has_caught_up.fetch_or(is_current, Ordering::Relaxed)
-                || is_current,
+            has_caught_up: state.first_read_index.get().map(|index| status.applied >= *index),
             is_cut_off,
             can_serve: (findings.has_served || is_led) && !state.is_unavailable(),
             is_behind: state.is_behind(status.applied),
@@ -289,7 +291,26 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
             }
         }
     };
-    shard.until_closed(watch).await;
+    shard
+        .until_closed(join3(watch, ask_for_first_read_index(&shard), log_leaders(&shard)).map(drop))
+        .await;
+}
+
+async fn ask_for_first_read_index<M: Machine>(shard: &RaftGroup<M>) {
+    let state = &shard.0.health;
+    loop {
+        if shard.leader().is_some()
+            && let Ok(index) = shard.ask_for_read_index(state.timers.hanging_after()).await
+        {
+            state.first_read_index.get_or_init(|| index);
+            return;
+        }
+
+        tokio::select! {
+            () = shard.0.ticker.tick() => {}
+            () = shard.wait_for_leader_change() => {}
+        }
+    }
 }
 
 /// Updates the findings, and steps aside or back. Returns the health of this replica.
@@ -355,14 +376,14 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
     let is_majority_healthier = healthier.len() >= majority;
     let has_no_leader =
         status.health.is_cut_off && peers.iter().all(|(_, peer)| peer.leader.is_none());
-    let is_needed = {
+    let leaderless_for = {
         let mut findings = state.findings.lock();
         // Equal disks fill together, but one may stay just above its reserve.
         findings.has_healthier_peer =
             is_majority_healthier || (own != DiskHealth::NearlyFull && !healthier.is_empty());
         // The others may be unable to elect a leader, for example because their logs are shorter.
         findings.leaderless.observe(0, has_no_leader);
-        findings.leaderless.duration() >= state.timers.hanging_after() * LEADERLESS_FACTOR
+        findings.leaderless.duration()
     };
     let newer_leader = newer_leader(shard.0.node, &status, &peers);
     shard.0.leadership.set_reported_leader(newer_leader.filter(|_| own != DiskHealth::Healthy));
@@ -370,14 +391,23 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
     healthier.retain(|(_, peer)| {
         !peer.declines_leadership && (!peer.is_halted || status.halted.is_some())
     });
-    let steps_aside = is_majority_healthier && !healthier.is_empty() && !is_needed;
-    if shard.0.leadership.set_stepped_aside(steps_aside) {
+
+    let is_too_sick = is_majority_healthier
+        && !healthier.is_empty()
+        && leaderless_for < state.timers.hanging_after() * LEADERLESS_FACTOR;
+    let is_drained =
+        shard.0.leadership.is_drained() && leaderless_for < state.timers.unavailable_after();
+    if shard.0.leadership.set_stepped_aside(is_too_sick || is_drained) {
         shard.0.leadership.update_elections(&shard.0.raft);
     }
+
     // When a shared fault ends, the last node to count as slow has no reason to hand over.
     let is_recovering = own == DiskHealth::Slow && state.disk.is_fast();
-    if steps_aside && !is_recovering && shard.is_leader() {
+    if is_too_sick && !is_recovering && shard.is_leader() {
         hand_over(shard, &status, &healthier).await;
+    } else if is_drained && shard.is_active_leader() {
+        // This fails until another voter has caught up.
+        let _ = shard.transfer_leader(None).await;
     }
     own
 }
@@ -456,7 +486,12 @@ async fn hand_over<M: Machine>(
     let best = caught_up.min_by_key(|(node, peer)| (peer.disk, Reverse(matched(*node))));
     let Some(to) = best.map(|(node, _)| *node) else { return };
     let result = shard.0.raft.trigger().transfer_leader(to).await;
-    tracing::warn!(shard = shard.0.id.0, to, ?result, "handing over to a healthier replica");
+    tracing::warn!(
+        shard = shard.0.id.0,
+        to = shard.describe(to),
+        ?result,
+        "handing over to a healthier replica"
+    );
 }
 
 /// The leader of a term that this replica's Raft has not reached.

@@ -15,7 +15,6 @@ use tercet_machine::Machine;
 
 use super::errors::ShardError;
 use super::handle::RaftGroup;
-use super::membership::check_caught_up;
 use super::outbox_relay::OutboxSink;
 use super::status::{Role, ShardControl as _, ShardStatus};
 use crate::net::{ConnectionClass, Request};
@@ -96,9 +95,13 @@ pub(super) async fn reclaim<M: Machine>(shard: &RaftGroup<M>, cluster: &dyn Outb
 
 /// Transfers the leadership to `node`, provided that it has caught up.
 pub(super) async fn grant<M: Machine>(shard: &RaftGroup<M>, node: u64) -> Result<(), ShardError> {
-    check_caught_up(shard, node)?;
-    tracing::info!(shard = shard.0.id.0, node, "transferring leadership to the preferred leader");
-    shard.transfer_leader(Some(node)).await
+    shard.transfer_leader(Some(node)).await?;
+    tracing::info!(
+        shard = shard.0.id.0,
+        to = shard.describe(node),
+        "transferring leadership to the preferred leader"
+    );
+    Ok(())
 }
 
 #[cfg(test)]

@@ -52,11 +52,11 @@ pub(super) struct Leadership {
     /// Notified when a caller has found the known leader to be wrong, so that it is looked up
     /// again.
     refresh: Notify,
-    /// An operator has drained this node, so it must not become the leader.
+    /// An operator has drained this node, so it leads only if no other can.
     is_drained: AtomicBool,
     /// The server cannot use this replica as a leader, and would give the leadership away.
     is_unusable: AtomicBool,
-    /// This replica is sick, and leaves the leadership to healthier ones (see `health`).
+    /// This replica is sick or drained, and leaves the leadership to others (see `health`).
     has_stepped_aside: AtomicBool,
     /// The leader that peers report while this replica's Raft cannot store the new term.
     reported_leader: watch::Sender<Option<Leader>>,
@@ -160,13 +160,14 @@ impl Leadership {
         self.refresh.notified().await;
     }
 
-    /// Whether this node must not become the leader.
+    /// Whether an operator wants other nodes to lead.
     pub(super) fn is_drained(&self) -> bool {
         self.is_drained.load(Ordering::Relaxed)
     }
 
     pub(super) fn set_drained(&self, is_drained: bool) {
         self.is_drained.store(is_drained, Ordering::Relaxed);
+        self.set_stepped_aside(is_drained);
     }
 
     pub(super) fn set_unusable(&self, is_unusable: bool) {
@@ -183,9 +184,9 @@ impl Leadership {
         self.has_stepped_aside.swap(has_stepped_aside, Ordering::Relaxed) != has_stepped_aside
     }
 
-    /// Whether this node is neither drained nor has stepped aside.
+    /// Whether this node has not stepped aside.
     pub(super) fn may_lead(&self) -> bool {
-        !self.is_drained() && !self.has_stepped_aside.load(Ordering::Relaxed)
+        !self.has_stepped_aside.load(Ordering::Relaxed)
     }
 
     /// Lets Raft campaign only if this node is a member that may lead.

@@ -450,11 +450,12 @@ pub(super) fn check_caught_up<M: Machine>(
     node: u64,
 ) -> Result<(), MemberError> {
     let progress = member_progress(shard)?;
-    if !progress.voters.contains(&node) || !progress.alive.contains(&node) {
+    if !progress.voters.contains(&node) {
         return Err(MemberError::NotMember { node });
     }
     let matched = progress.matched.get(&node).copied().unwrap_or(0);
-    progress.check_stored(node, if shard.0.health.is_behind(matched) { u64::MAX } else { 0 })
+    let is_behind = shard.0.health.is_behind(matched) || !progress.alive.contains(&node);
+    progress.check_stored(node, if is_behind { u64::MAX } else { 0 })
 }
 
 /// Proposes a change to Raft. With `keep_as_learner`, a removed voter stays in the shard as a

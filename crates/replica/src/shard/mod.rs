@@ -18,6 +18,7 @@ mod health;
 mod heartbeat;
 mod lag;
 mod leader_balance;
+mod leader_log;
 mod leader_request;
 mod leadership;
 mod maintenance;

@@ -218,7 +218,7 @@ impl<M: Machine> RaftGroup<M> {
         }
         Some(format!(
             "{damage}; it has found no intact replica to copy, and serves until a read meets the damage \
-             (see \"Halted shards\" in docs/operate/troubleshoot.md)"
+             (see docs/runbooks/halted-shard.md)"
         ))
     }
 
@@ -350,6 +350,11 @@ impl<M: Machine> ShardControl for RaftGroup<M> {
             if self.0.health.of_peer(to) > self.0.health.own() {
                 return Err(ShardError::SickDisk(to));
             }
+            // The shard takes no writes until the new leader has all entries.
+            if to != self.0.node {
+                membership::check_caught_up(self, to)?;
+            }
+
             self.0.raft.trigger().transfer_leader(to).await.map_err(ShardError::from)
         })
     }

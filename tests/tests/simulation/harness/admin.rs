@@ -74,7 +74,7 @@ impl ClusterStatus {
         leader(self.replicas(shard))
     }
 
-    /// What `tercet cluster health` says.
+    /// What `tercet cluster status` says.
     pub(crate) fn health(&self) -> HealthReport {
         let nodes: Vec<NodeState> = self.0.iter().map(|(node, status)| (&**node, status)).collect();
         let mut report = HealthReport::default();

@@ -8,8 +8,8 @@ use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{random, random_range};
 use tercet_admin::placement::{DIRECTORY, MembershipChange, ReplicaMove, ShardMembers};
 use tercet_proto::admin::v1::{
-    AcceptTimeRequest, AddMemberRequest, PromoteMemberRequest, RemoveMemberRequest, StatusRequest,
-    TransferLeaderRequest,
+    AcceptTimeRequest, AddMemberRequest, DrainRequest, PromoteMemberRequest, RemoveMemberRequest,
+    StatusRequest, TransferLeaderRequest,
 };
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -53,6 +53,7 @@ async fn change_shards(cluster: Rc<Cluster>) {
             changes.into_iter().filter(|it| cluster.plan.has(*it)).choose(&mut rand::rng());
         match change.filter(|_| cluster.world.phase() == Phase::Faults) {
             Some(Change::ReplicaMoves) => move_unit(&cluster).await,
+            Some(_) if rand::random_ratio(1, 3) => drain(&cluster).await,
             Some(_) => transfer_leader(&cluster).await,
             None => return,
         };
@@ -103,8 +104,19 @@ pub(super) async fn add_node(cluster: Rc<Cluster>, node: u64) {
 async fn transfer_leader(cluster: &Cluster) -> Option<()> {
     let shard = random_range(cluster.plan.shards());
     let (leader, _) = cluster.status().await.leader(shard)?;
-    let result = cluster.call(leader, &TransferLeaderRequest { shard, to: String::new() }).await;
+    // A node that is named may lag, or be down.
+    let to =
+        if random() { cluster.plan.server.name(cluster.random_member()) } else { String::new() };
+    let result = cluster.call(leader, &TransferLeaderRequest { shard, to }).await;
     cluster.world.log(format!("transfer shard {shard} away from {leader}: {}", outcome(&result)));
+    Some(())
+}
+
+/// Drains node 2, or ends that. It is always the same node, because the command refuses to drain a majority.
+async fn drain(cluster: &Cluster) -> Option<()> {
+    let drained = !cluster.call(2, &StatusRequest {}).await.ok()?.drained;
+    let result = cluster.call(2, &DrainRequest { drained }).await;
+    cluster.world.log(format!("set node 2 to drained = {drained}: {}", outcome(&result)));
     Some(())
 }
 

@@ -17,6 +17,7 @@ use super::server::{SUCCESSOR, Server};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     ReplicaMoves,
+    /// Also by draining a node.
     LeaderTransfers,
     /// The last node is not among the first members, and is added later.
     NodeAddition,
