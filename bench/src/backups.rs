@@ -215,7 +215,7 @@ async fn message_count(client: &Client) -> Result<u64, Error> {
 async fn restart(directory: &ClusterDir, variables: &[(&str, &str)]) -> Result<(), Error> {
     local::stop_all(directory).await?;
     operate_with(directory, &["dev", "up"], variables).await?;
-    operate_with(directory, &["cluster", "health", "--wait", "5m"], &[]).await.map(drop)
+    operate_with(directory, &["cluster", "status", "--wait", "5m"], &[]).await.map(drop)
 }
 
 /// Waits until there is a backup, and returns its age.
@@ -223,7 +223,7 @@ async fn wait_for_backup(directory: &ClusterDir) -> Result<Duration, Error> {
     let deadline = Instant::now() + STALL_TIMEOUT;
     loop {
         let health =
-            operate_with(directory, &["cluster", "health", "--wait", "1m", "-o", "json"], &[])
+            operate_with(directory, &["cluster", "status", "--wait", "1m", "-o", "json"], &[])
                 .await?;
         let health: Value = serde_json::from_slice(&health).unwrap_or_default();
         let backup = &health["backup"];
@@ -250,10 +250,10 @@ async fn destroy_all_disks(directory: &ClusterDir) -> Result<(), Error> {
 
 /// Returns the number of restored messages, once the new cluster has accepted one and delivered one.
 async fn restore(directory: &ClusterDir, target: &str) -> Result<u64, Error> {
-    let latest = format!("{target}@latest");
-    let steps = operate_with(directory, &["backup", "restore", &latest, "-o", "json"], &[]).await?;
-    let steps: Value = serde_json::from_slice(&steps).unwrap_or_default();
-    let backup = steps["backup"].as_str().unwrap_or_default();
+    let list =
+        operate_with(directory, &["backup", "list", target, "--last=1", "-o", "json"], &[]).await?;
+    let list: Value = serde_json::from_slice(&list).unwrap_or_default();
+    let backup = list[0]["backup"].as_str().unwrap_or_default();
     operate_with(directory, &["dev", "up"], &[("TERCET_RESTORE", backup)]).await?;
     let client = client(directory)?;
     let restored = message_count(&client).await?;

@@ -297,8 +297,8 @@ class Cluster:
         )
 
     def health(self):
-        """What `tercet cluster health` says: the word, and each reason on a line of its own."""
-        command = [binary(), "cluster", "health", "-o", "json", "--dir", str(self.dir)]
+        """What `tercet cluster status` says: the word, and each reason on a line of its own."""
+        command = [binary(), "cluster", "status", "-o", "json", "--dir", str(self.dir)]
         result = subprocess.run(command, capture_output=True, text=True)
         try:
             health = json.loads(result.stdout)
@@ -325,7 +325,7 @@ class Cluster:
     def is_healthy(self, timeout_s=60.0):
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
-            if self.run("cluster", "health", check=False):
+            if self.run("cluster", "status", check=False):
                 return True
             time.sleep(0.2)
         return False

@@ -14,11 +14,11 @@ const SCRIPT_COMMAND_LINES: &str = "
     queue update orders --max-in-flight 5 --max-rate 10/s --backoff 1s..10m --tenant-limits a:paused
     queue update orders --tenant-max-in-flight none --tenant-max-rate none
     queue inspect orders
-    queue pause orders --tenant acme
+    queue pause orders --group acme
     queue resume orders
     queue delete orders --yes
     queue send orders a b --delay 10s --group g --priority 9 --header a=b
-    queue send orders a --dedup-id d --message-group-id g --attribute a=b
+    queue send orders a --dedup-id d --group g --attribute a=b
     queue send orders --lines --file F
     queue receive orders -n 10 --wait 20s --visibility-timeout 1m --ack --raw
     queue ack orders 7 8
@@ -52,8 +52,8 @@ const SCRIPT_COMMAND_LINES: &str = "
     message search orders --attribute a=b --body x --since -1h --state delayed --state half -n 0 --ids
     message show orders 7
     message show 7 -o json
-    message delete orders --tenant acme --yes
-    message move orders --tenant acme --to parked --dry-run
+    message delete orders --group acme --yes
+    message move orders --group acme --to parked --dry-run
     message delete orders 7 8
     message retry dead -
     message move orders 7 8 --to dead
@@ -62,14 +62,14 @@ const SCRIPT_COMMAND_LINES: &str = "
     schedule list jobs
     schedule delete jobs s
     cluster status --watch --context prod
-    cluster health
+    cluster settings
     node list -o wide
     node add --standby
-    node add --name a4 --address H:1
+    node add --app --address H:1
     node add --app
     node promote 4
     node remove 4 --yes
-    node replace 3 --name 6 --address H:1 --yes
+    node replace 3 --address H:1 --yes
     node drain 2
     node undrain 2
     node check-stop 2 --wait 60s --key K --certs C
@@ -96,7 +96,6 @@ const SCRIPT_COMMAND_LINES: &str = "
     backup list G --last 3
     backup restore-queue G@3 q --as r
     backup verify F
-    backup restore F
     recover --lost 2,3 --abandon --yes
     cluster release --dry-run
     check replicas
@@ -140,15 +139,14 @@ fn contradictions_and_missing_values_are_refused() {
         "queue create q --group-batches --no-group-batches",
         "queue send q body --lines",
         "queue send q --lines --dedup-id d",
-        "queue send q body --message-group-id g --tenant t",
         "queue rewind q --to 0",
         "message delete q",
         "queue delete arn:aws:sns:us-east-1:000000000000:q",
         "message move q 7",
-        "message delete q 7 --tenant t",
+        "message delete q 7 --group t",
         "message delete q 7 --dry-run",
         "message delete q --dry-run",
-        "message delete q --tenant=",
+        "message delete q --group=",
         "schedule create q s --cron @daily",
         "subscription create t s",
         "subscription create t s --queue q --url u",
@@ -187,15 +185,15 @@ fn only_commands_that_read_pass_a_protected_context() {
 #[test]
 fn the_help_leads_to_the_tasks_of_an_operator() {
     for (path, words, example) in [
-        ("cluster problems", "problems", "tercet cluster problems"),
+        ("cluster status", "problems", "tercet cluster status"),
         ("backup create", "to s3", "tercet backup create s3://"),
         ("schedule run", "now", "tercet schedule run jobs cleanup"),
         ("schedule pause", "pause", "tercet schedule pause jobs cleanup"),
         ("queue tail", "watch the traffic", "tercet queue tail orders -f"),
         ("message show", "by its id", "tercet message show bb1a"),
         ("queue redrive start", "count", "tercet queue redrive start dead --dry-run"),
-        ("message move", "all of a tenant", "--tenant acme --to"),
-        ("message delete", "all of a tenant", "--tenant acme"),
+        ("message move", "all of a tenant", "--group acme --to"),
+        ("message delete", "all of a tenant", "--group acme"),
     ] {
         let program = command_line();
         let mut command = &program;

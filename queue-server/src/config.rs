@@ -11,6 +11,7 @@ use tercet_backup::limits::MIN_INTERVAL;
 use tercet_backup::{BackupError, BackupKeys, BackupName, Location};
 use tercet_config::parse_member;
 use tercet_machine::FeatureLevel;
+use tercet_monitoring::PublicAddress;
 use tercet_net::{ListenerFlags, check_listeners};
 use tercet_proto::controls::parse_duration;
 use tercet_replica::RowStoreMemory;
@@ -35,6 +36,9 @@ pub struct Config {
     /// Id of this node, from 1. Never use it again after the node's data is lost.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub node: u64,
+    /// Name of the cluster, which the console shows. Default: the address at which the console is opened.
+    #[arg(long, value_name = "NAME")]
+    pub cluster_name: Option<String>,
     /// Folder for the data of this node.
     #[arg(long)]
     pub data: PathBuf,
@@ -66,8 +70,8 @@ pub struct Config {
     /// system's. May be given more than once.
     #[arg(long)]
     pub push_ca: Vec<PathBuf>,
-    /// URL by which subscribers reach the cluster's HTTP address, for the links in notifications of
-    /// SNS. Default: this node's own.
+    /// URL by which clients reach the cluster's HTTP address. The nodes probe it, and the links in notifications of
+    /// SNS begin with it. Default: this node's own, which is not probed.
     #[arg(long, value_name = "URL", value_parser = parse_base_url)]
     pub public_url: Option<String>,
     /// Port at which the load balancer serves gRPC. `tercet run` finds it through the endpoint of SQS.
@@ -174,6 +178,9 @@ pub struct Config {
     /// slow disks and distant zones; a failover takes longer by the same factor.
     #[arg(long, default_value_t = 1, value_name = "FACTOR", value_parser = clap::value_parser!(u64).range(1..=tercet_replica::limits::MAX_TIMER_SCALE))]
     pub timer_scale: u64,
+    /// Only check the settings, and exit. `tercet install` does that before it stops a node.
+    #[arg(long, hide = true)]
+    pub check: bool,
     /// The log and traces.
     #[command(flatten)]
     pub telemetry: TelemetryArgs,
@@ -234,6 +241,20 @@ impl Config {
     /// See [`Self::advertised_grpc_port`].
     pub(crate) fn grpc_port_for_clients(&self) -> u16 {
         self.advertised_grpc_port.unwrap_or(self.public_grpc.unwrap_or(self.grpc).port())
+    }
+
+    /// The addresses of the load balancer.
+    pub(crate) fn public_addresses(&self) -> Vec<PublicAddress> {
+        let Some(url) = &self.public_url else { return Vec::new() };
+        let mut addresses = vec![PublicAddress::Http(url.clone())];
+
+        let uri = url.parse::<http::Uri>().unwrap_or_default();
+        if let (Some(host), Some(port)) = (uri.host(), self.advertised_grpc_port)
+            && uri.scheme_str() == Some("https")
+        {
+            addresses.push(PublicAddress::Grpc(format!("{host}:{port}")));
+        }
+        addresses
     }
 
     /// Returns an explanation for the operator if this configuration is invalid.

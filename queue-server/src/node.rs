@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::RwLock;
 use tercet_backup::{BackupKeys, Scheduler};
 use tercet_machine::ShardId;
+use tercet_monitoring::AddressProbes;
 use tercet_net::Shutdown;
 use tercet_queue_core::QueueMachine;
 use tercet_queue_directory::DirectoryMachine;
@@ -39,6 +40,7 @@ pub(crate) struct Node {
     pub(crate) backup_keys: BackupKeys,
     /// It is set if the node has a target for backups.
     pub(crate) backup_scheduler: OnceLock<Scheduler>,
+    pub(crate) address_probes: AddressProbes,
     pub(crate) notifier: Arc<Notifier>,
     cluster_id: OnceLock<u64>,
     pub(crate) quotas: Arc<Quotas>,
@@ -70,6 +72,7 @@ impl Node {
             restored_from: OnceLock::new(),
             backup_keys,
             backup_scheduler: OnceLock::new(),
+            address_probes: AddressProbes::default(),
             replica,
             ignored_protections: config.ignore.clone(),
             notifier: Arc::new(Notifier::new(config, Arc::clone(&pool))),

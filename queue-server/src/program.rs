@@ -16,6 +16,10 @@ const DEV_FAILURE_EXIT_CODE: i32 = 3;
 pub async fn run_server(arguments: Vec<OsString>) -> ExitCode {
     let config = tercet_config::parse::<Config>("tercet server", arguments);
     let config = config.unwrap_or_else(|error| error.exit());
+    if config.check {
+        return tercet_config::report_check(config.validation_error());
+    }
+
     if let Err(error) = config.telemetry.start("tercet", config.node) {
         tracing::error!(%error, "the node cannot start");
         return ExitCode::FAILURE;

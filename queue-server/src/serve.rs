@@ -32,7 +32,7 @@ use crate::restore::restore;
 use crate::service::metrics::samples::sample_queues;
 use crate::service::{
     ClusterKeys, DataKeyKeeper, ForwardedCalls, KeyFileError, KeyRing, QueueService, QuotaMonitor,
-    WrongClusterKey, read_operator_key, run_schedules,
+    WrongClusterKey, log_problems, read_operator_key, run_schedules,
 };
 use crate::tls_listeners::TlsListeners;
 
@@ -121,6 +121,7 @@ fn run_until(
         if let Some(problem) = config.validation_error() {
             return Err(RunError::Config(problem));
         }
+
         let bind =
             |address| tercet_net::listen(address).map_err(io(format!("listening on {address}")));
         let listeners = Listeners {
@@ -266,6 +267,11 @@ fn start_maintenance(service: &QueueService, config: &Config) {
     tercet_runtime::spawn(service.clone().prune());
     tercet_runtime::spawn(sample_queues(Arc::clone(service.node()), config.data.clone()));
     tercet_runtime::spawn(run_schedules(service.clone()));
+    if !config.is_dev {
+        let probes = service.node().address_probes.clone();
+        tercet_runtime::spawn(probes.run(config.public_addresses(), config.data.clone()));
+        tercet_runtime::spawn(log_problems(service.clone()));
+    }
 
     let replace_after = Some(Duration::from_secs(config.replace_after_s))
         .filter(|replace_after| !replace_after.is_zero());

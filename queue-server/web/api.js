@@ -152,3 +152,6 @@ export function useRates() {
     return ((count - values[0].count) * 1000) / Math.max(1, now - values[0].time);
   };
 }
+
+/** The cluster of this page. Until a node has named it, its address stands for it. */
+export const thisCluster = { name: location.host, url: location.origin };

@@ -32,7 +32,7 @@ function Problem({ problem, now }) {
     </div>
     <div>
       <p class="muted">${advice}</p>
-      <p><code>${command}</code></p>
+      ${command && html`<p><code>${command}</code></p>`}
     </div>
   </li>`;
 }

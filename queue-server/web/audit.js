@@ -44,17 +44,17 @@ export function AuditPage({ cluster }) {
     }
   }
   return html`
-    <${PageHeader} title="Audit">
+    <${PageHeader} title="Consistency">
       <p class="muted" role="status">
         ${isRunning ? "Running …" : audit && `Finished at ${formatTime(audit.now_ms)}`}
       </p>
       <button type="button" class="primary" aria-disabled=${Boolean(isRunning)} onClick=${run}>
-        Run audit
+        Compare the replicas
       </button>
     <//>
     <p class="note">
-      The audit reads every row of every replica. It adds disk load, and pauses each shard for a
-      moment.
+      The comparison reads every row of every replica. It adds disk load, and pauses each shard for
+      a moment.
     </p>
     <${ErrorNote} error=${error} />
     ${cluster && html`<${HealthCard} cluster=${cluster} />`}

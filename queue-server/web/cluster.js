@@ -3,7 +3,15 @@
 import { html } from "./vendor/preact.js";
 import { Badge, Card, ShardDot, HealthCard, PageHeader } from "./components.js";
 import { Diagram } from "./diagram.js";
-import { NONE, formatBytes, formatCount, formatDuration, formatRate, plural } from "./format.js";
+import {
+  NONE,
+  formatBytes,
+  formatCount,
+  formatDuration,
+  formatRate,
+  nodeName,
+  plural,
+} from "./format.js";
 import { Table, countColumn, numberColumn, textColumn } from "./table.js";
 
 /** The target of outbox records that leave the cluster, such as pushes. */
@@ -25,7 +33,7 @@ function nodeState(node) {
 }
 
 const NODE_COLUMNS = [
-  textColumn("Node", (node) => `node ${node.node}`),
+  textColumn("Node", (node) => `node ${node.name}`),
   { title: "State", cell: nodeState },
   { title: "Address", cell: (node) => html`<code>${node.grpc}</code>` },
   liveColumn("Uptime", (node) => node.uptime_ms, formatDuration),
@@ -81,7 +89,7 @@ export function ClusterPage({ cluster }) {
   const up = nodes.filter((node) => node.is_up).length;
   const summary = `${up} of ${plural(nodes.length, "node")} up, ${plural(shards.length, "shard")}`;
   const replicaColumns = nodes.map((node) => ({
-    title: `Node ${node.node}`,
+    title: `Node ${node.name}`,
     cell: (shard) => replicaState(shard, node),
   }));
   return html`
@@ -106,7 +114,7 @@ export function ClusterPage({ cluster }) {
       <${Table}
         label="Shards"
         columns=${[...SHARD_COLUMNS, ...replicaColumns]}
-        rows=${shards}
+        rows=${shards.map((shard) => ({ ...shard, leader: nodeName(cluster, shard.leader) }))}
         rowKey=${(shard) => shard.shard}
         empty="No node reports a shard."
       />

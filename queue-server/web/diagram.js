@@ -71,7 +71,9 @@ function NodeCircle({ node, center, shards }) {
     <g class=${node.is_up ? "up" : "down"} data-node=${node.node}>
       <circle cx=${x} cy=${y} r=${NODE_RADIUS} />
       ${arcs}
-      <text class="node-name" x=${x} y=${y + 2}>${node.node}</text>
+      <text class=${node.name === node.node ? "node-name" : ""} x=${x} y=${y + 2}
+        >${node.name.replace(/\.\D.*/, "")}</text
+      >
       <text x=${x} y=${y + 22}>${role}</text>
       ${node.is_up && html`<text x=${x} y=${y + 38}>fsync ${formatDuration(node.fsync.p50_us / 1000)}</text>`}
     </g>

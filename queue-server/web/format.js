@@ -71,3 +71,7 @@ export const formatBody = (body) =>
 
 /** The link to a page of the console. @param {...string} segments */
 export const route = (...segments) => `#/${segments.map(encodeURIComponent).join("/")}`;
+
+/** The host of a node, or its number in a local cluster. */
+export const nodeName = (cluster, number) =>
+  cluster.nodes.find((it) => it.node === number)?.name ?? number;

@@ -1,6 +1,7 @@
 // Dialogs and form fields.
 
 import { html, useId, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
+import { thisCluster } from "./api.js";
 import { ErrorNote } from "./components.js";
 
 /** A button that opens a dialog. `dialog` is its component, and gets the other properties. */
@@ -104,6 +105,7 @@ export function FormDialog({ title, actions, isFinal = false, status, onClose, c
   return html`
     <dialog ref=${dialog} aria-labelledby=${titleId} onClose=${onClose}>
       <h2 id=${titleId}>${title}</h2>
+      <p class="muted">In the cluster <span class="cluster-name">${thisCluster.name}</span></p>
       <form>
         ${!isDone && children}
         <div role="status">

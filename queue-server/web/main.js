@@ -1,12 +1,12 @@
 // The frame of the console: navigation, routing by the URL's fragment, and the cluster's health.
 
 import { html, render, useEffect, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
-import { get, onSessionEnd, usePolling, useRates } from "./api.js";
+import { get, onSessionEnd, thisCluster, usePolling, useRates } from "./api.js";
 import { AttentionPage } from "./attention.js";
 import { AuditPage } from "./audit.js";
 import { ClusterPage } from "./cluster.js";
 import { ErrorNote } from "./components.js";
-import { route } from "./format.js";
+import { nodeName, route } from "./format.js";
 import { KeysPage } from "./keys.js";
 import { MessagePage } from "./message.js";
 import { QueuePage } from "./queue.js";
@@ -31,7 +31,7 @@ const PAGES = new Map([
   ["cluster", { title: "Cluster", component: ClusterPage }],
   ["quotas", { title: "Quotas", component: QuotasPage }],
   ["keys", { title: "Keys", component: KeysPage, needsAdmin: true }],
-  ["audit", { title: "Audit", component: AuditPage, needsAdmin: true }],
+  ["audit", { title: "Consistency", component: AuditPage, needsAdmin: true }],
 ]);
 
 /** The page's name and its parameters. An invalid route opens the first page. @param {string} hash */
@@ -46,6 +46,8 @@ function parseRoute(hash) {
 
 async function loadCluster(rateOf) {
   const cluster = await get("cluster", {}, POLL_TIMEOUT_MS);
+  thisCluster.name = cluster.name ?? location.host;
+  thisCluster.url = cluster.public_url ?? location.origin;
   for (const shard of cluster.shards) {
     shard.rate = shard.committed && rateOf(shard.shard, shard.committed);
   }
@@ -55,9 +57,14 @@ async function loadCluster(rateOf) {
 /** The last known state, with the node that serves this page marked as down. */
 function withOwnNodeDown(cluster) {
   const mark = (node) => (node.node === cluster.served_by ? { ...node, is_up: false } : node);
-  const reasons = [`node ${cluster.served_by}, which serves this page, does not respond`];
+  const reasons = [
+    `node ${nodeName(cluster, cluster.served_by)}, which serves this page, does not respond`,
+  ];
   return { ...cluster, nodes: cluster.nodes.map(mark), health: "disconnected", reasons };
 }
+
+const healthOf = (cluster) =>
+  cluster?.is_unreachable ? "unreachable" : (cluster?.health ?? "loading");
 
 function ThemeSelect() {
   // Browsers that block storage throw on every access.
@@ -102,15 +109,15 @@ function Console() {
   const [name, ...params] = parseRoute(hash);
   const page = PAGES.get(name);
   useEffect(() => {
-    document.title = [params.join(" / "), page?.title, "Tercet console"]
+    document.title = [params.join(" / "), page?.title, thisCluster.name, "Tercet console"]
       .filter(Boolean)
       .join(" · ");
-  }, [hash]);
+  }, [hash, thisCluster.name]);
 
   const rateOf = useRates();
   const { data, error } = usePolling(() => loadCluster(rateOf), POLL_INTERVAL_MS);
   const cluster = data && error ? withOwnNodeDown(data) : data;
-  const health = error ? "disconnected" : (cluster?.health ?? "loading");
+  const health = error ? "disconnected" : healthOf(cluster);
   const tabs = [...PAGES]
     .filter(([, { tab, needsAdmin }]) => !tab && (!needsAdmin || cluster?.caller.is_admin))
     .map(([tab, { title }]) => {
@@ -130,6 +137,7 @@ function Console() {
       <a class="brand" href="#/"
         ><img src="/console/icon.svg" alt="" width="26" height="26" />Tercet</a
       >
+      <span class="cluster-name">${thisCluster.name}</span>
       <nav aria-label="Console">${tabs}</nav>
       <span class="health ${health}" role="status" aria-label="Health of the cluster"
         >${health}</span
@@ -143,7 +151,7 @@ function Console() {
       <${page?.component} key=${hash} params=${params} cluster=${cluster} />
     </main>
     <footer>
-      <span>${cluster && `Served by node ${cluster.served_by}`}</span>
+      <span>${cluster && `Served by node ${nodeName(cluster, cluster.served_by)}`}</span>
       <${ThemeSelect} />
     </footer>
   `;

@@ -1,7 +1,7 @@
 // One queue: its counters, why its messages wait, its history, messages, consumers and settings.
 
 import { html } from "./vendor/preact.js";
-import { get, post, usePolling } from "./api.js";
+import { get, post, thisCluster, usePolling } from "./api.js";
 import { Card, ErrorNote, PageHeader, Properties } from "./components.js";
 import { NONE, formatCount, formatDuration, plural, route } from "./format.js";
 import { ActionButton, DialogButton } from "./forms.js";
@@ -32,6 +32,14 @@ function Counters({ details: { counters, now_ms: now, oldest_unconsumed_ms: olde
     ["Moved to its DLQ", formatCount(counters.dead_lettered)],
   ];
   return html`<${Properties} class="counters" pairs=${pairs} />`;
+}
+
+/** Any region and any account will do. */
+function Addresses({ queue }) {
+  return html`<p class="muted">
+    URL <code>${thisCluster.url}/000000000000/${queue}</code>${" · "}ARN
+    <code>arn:aws:sqs:us-east-1:000000000000:${queue}</code>
+  </p>`;
 }
 
 /** An operator's value, which takes precedence over the queue's setting. */
@@ -129,6 +137,7 @@ export function QueuePage({ params: [queue = ""] }) {
     ${
       data &&
       html`
+        <${Addresses} queue=${queue} />
         <${Notes} queue=${queue} details=${data} />
         <${Counters} details=${data} />
         ${data.may_operate ? html`<${Inspection} queue=${queue} details=${data} />` : hidden}

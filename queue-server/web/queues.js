@@ -2,7 +2,7 @@
 
 import { html, useState } from "./vendor/preact.js";
 import { get, usePolling, useRates } from "./api.js";
-import { Badge, Card, ErrorNote, PageHeader, QueueLink } from "./components.js";
+import { Badge, Card, ErrorNote, PageHeader, Pager, QueueLink } from "./components.js";
 import { NONE, formatDuration, formatRate, formatTotal } from "./format.js";
 import { DialogButton, Field } from "./forms.js";
 import { CreateQueueDialog } from "./settings.js";
@@ -41,24 +41,33 @@ const COLUMNS = [
 
 export function QueuesPage() {
   const [search, setSearch] = useState("");
-  // A long list is cut, so the server has to know by which count it is sorted.
+  // A long list has pages, so the server has to know by which count it is sorted.
   const [largest, setLargest] = useState("");
+  const [skip, setSkip] = useState("");
   const rateOf = useRates();
   async function load() {
-    const list = await get("queues", { search, largest });
+    const list = await get("queues", { search, largest, skip: skip || 0 });
     for (const queue of list.queues) {
       queue.sent_rate = rateOf(`sent ${queue.queue}`, queue.sent);
       queue.deleted_rate = rateOf(`deleted ${queue.queue}`, queue.acked);
     }
     return list;
   }
-  const { data, error } = usePolling(load, 1000, [search, largest]);
+  const { data, error } = usePolling(load, 1000, [search, largest, skip]);
+  function find(event) {
+    setSearch(event.target.value);
+    setSkip("");
+  }
+  function sort(column) {
+    setLargest(column.field ?? "");
+    setSkip("");
+  }
   return html`
     <${PageHeader}
       title="Queues"
       summary=${data && formatTotal(data.queues.length, data.total, "queue")}
     >
-      <${Field} label="Search" type="search" onInput=${(event) => setSearch(event.target.value)} />
+      <${Field} label="Search" type="search" onInput=${find} />
       <${DialogButton} label="Create queue" class="primary" dialog=${CreateQueueDialog} />
     <//>
     <${ErrorNote} error=${error} />
@@ -68,9 +77,10 @@ export function QueuesPage() {
         columns=${COLUMNS}
         rows=${data?.queues}
         rowKey=${(row) => row.queue}
-        onSort=${(column) => setLargest(column.field ?? "")}
+        onSort=${sort}
         empty=${search ? "No queue matches the search." : "There are no queues yet."}
       />
+      <${Pager} after=${skip} next=${data?.next} onChange=${setSkip} />
     <//>
   `;
 }

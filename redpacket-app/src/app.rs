@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use redpacket_ledger::{AccountId, OrderId};
 use redpacket_packets::SetId;
 use tercet_client::{Client, Error};
+use tercet_monitoring::AddressProbes;
 use tercet_net::SharedBudget;
 use tercet_replica::RaftNode;
 use tokio::sync::Semaphore;
@@ -39,6 +40,7 @@ pub(crate) struct App {
     pub(crate) queue_client: Client,
     pub(crate) tls: TlsSetup,
     pub(crate) origin: Option<PublicOrigin>,
+    pub(crate) address_probes: AddressProbes,
     pub(crate) load: LoadMonitor,
     /// The operator's switches that turn features off under load.
     pub(crate) degradation: Arc<Degradation>,
@@ -110,6 +112,7 @@ impl App {
 
         Ok(Self {
             config: config.clone(),
+            address_probes: AddressProbes::default(),
             replica,
             sets,
             queue_client,

@@ -183,6 +183,9 @@ pub struct Config {
     /// For tests of upgrades only: claims the next feature level. No release can continue such data.
     #[arg(long, hide = true, conflicts_with = "max_feature_level")]
     pub imitate_next_release: bool,
+    /// Only check the settings, and exit. `tercet install` does that before it stops a node.
+    #[arg(long, hide = true)]
+    pub check: bool,
     /// The log and traces.
     #[command(flatten)]
     pub telemetry: TelemetryArgs,

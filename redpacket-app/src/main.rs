@@ -27,6 +27,10 @@ async fn run_server(arguments: Vec<OsString>) -> ExitCode {
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let config = tercet_config::parse::<Config>("redpacket-app server", arguments);
     let config = config.unwrap_or_else(|error| error.exit());
+    if config.check {
+        return tercet_config::report_check(config.validation_error());
+    }
+
     if let Err(error) = config.telemetry.start("redpacket-app", config.node) {
         tracing::error!(%error, "the node cannot start");
         return ExitCode::FAILURE;

@@ -100,13 +100,16 @@ pub fn run(
     config: Config,
     stop: LocalBoxFuture<'static, ()>,
 ) -> LocalBoxFuture<'static, Result<(), NodeError>> {
-    Box::pin(serve(config, stop))
+    Box::pin(async move {
+        if let Some(problem) = config.validation_error() {
+            return Err(NodeError::Config(problem));
+        }
+
+        serve(config, stop).await
+    })
 }
 
 async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<(), NodeError> {
-    if let Some(problem) = config.validation_error() {
-        return Err(NodeError::Config(problem));
-    }
     let env_secret = std::env::var(keys::SECRET_VARIABLE).ok();
     let secrets = config.secrets(env_secret).map_err(NodeError::Config)?;
     let metrics_access = tercet_telemetry::MetricsAccess::from_env(config.open_registration)
@@ -186,17 +189,21 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
     // In a `JoinSet`, so that the sets are dropped with this future.
     let mut hosting = JoinSet::new();
     hosting.spawn(host.run(Arc::clone(&app), api::grpc::encode_journal, stopped));
+    let mut monitor = Box::pin(api::health::monitor(Arc::clone(&app)));
     // This cannot fail: the cell is set only here.
     let _ = app_cell.set(app);
     tracing::info!(node = config.node, grpc = %config.grpc, http = %config.http, "the node is serving");
 
     let result = tokio::select! {
         () = stop => Ok(()),
+        never = &mut monitor => match never {},
         error = data_key::maintain(&directory, &secrets.session_keys) => Err(error.into()),
         exit = &mut grpc => Err(server_error(exit)),
         exit = &mut http => Err(server_error(exit)),
         reason = replica.failed() => return Err(NodeError::DiskFailure(reason)),
     };
+    drop(monitor);
+
     let finish_calls = async {
         shutdown.announce(Duration::from_millis(config.shutdown_delay_ms)).await;
         shutdown.close().await;

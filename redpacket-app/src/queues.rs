@@ -137,7 +137,10 @@ impl Queues {
 
     fn compare_backups(&self, own: Option<&Restoration>, reply: &GetQueueReply) {
         let of_queue = Restoration::parse(&reply.restored_from);
-        let differs = Restoration::conflict(own, of_queue.as_ref(), reply.now_ms);
+        // This server was added after the queue had been restored.
+        let is_newer =
+            own.is_none() && of_queue.as_ref().is_some_and(|it| reply.created_ms > it.at_ms);
+        let differs = !is_newer && Restoration::conflict(own, of_queue.as_ref(), reply.now_ms);
         if !self.has_other_backup.swap(differs, Ordering::Relaxed) && differs {
             tracing::error!(
                 "the queue and the payment server were not restored from the same backup: no money is \

@@ -3,6 +3,7 @@
 // Every change made in the page is checked with the `tercet` command.
 
 import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
 
 import {
   DESKTOP,
@@ -154,7 +155,9 @@ async function redrivesADeadLetter() {
 }
 
 async function purgesOnlyAfterTheNameIsTyped() {
+  await expectText(/\/000000000000\/work$/);
   await press("Purge");
+  await expectText(`In the cluster ${new URL(page.url()).host}`);
   await submit("Purge", { Type: "wrok" });
   await expectText('type "work" to confirm');
   assert.equal((await tercet("queue", "describe", "work")).visible, 1);
@@ -278,7 +281,7 @@ async function signsInAndOut() {
   await check("sign-in");
   await signIn("right");
   await expectText("on call");
-  assert.equal(await page.getByRole("link", { name: /^(Keys|Audit)$/ }).count(), 0);
+  assert.equal(await page.getByRole("link", { name: /^(Keys|Consistency)$/ }).count(), 0);
   await page.reload();
   await press("Sign out");
   await expectHeading("Sign in to Tercet");
@@ -302,8 +305,8 @@ async function deletesAQueue() {
 }
 
 async function comparesTheReplicas() {
-  await follow("Audit");
-  await press("Run audit");
+  await follow("Consistency");
+  await press("Compare the replicas");
   await page.getByText("equal", { exact: true }).nth(2).waitFor();
   await check("audit");
 }
@@ -349,6 +352,17 @@ async function showsFailedNodes() {
   await page.getByRole("alert").waitFor({ state: "detached" });
 }
 
+async function pagesThroughTheQueues() {
+  const file = `${process.argv[3]}/many.toml`;
+  const queues = Array.from({ length: 201 }, (_, number) => `[queues.z${1000 + number}]\n`);
+  writeFileSync(file, queues.join(""));
+  await tercet("apply", "--file", file);
+
+  await follow("Queues");
+  await press("Next page");
+  await follow("z1200");
+}
+
 await runSteps([
   createsAQueueWithTheKeyboardAlone,
   sendsReceivesAndDeletes,
@@ -362,4 +376,5 @@ await runSteps([
   deletesAQueue,
   comparesTheReplicas,
   showsFailedNodes,
+  pagesThroughTheQueues,
 ]);

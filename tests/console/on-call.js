@@ -204,7 +204,7 @@ async function findsAMessageAndClearsTenants() {
   const shared = await createQueue("shared");
   const kept = await send(shared, "job", "quiet");
   for (const tenant of ["noisy", "gone"]) {
-    await tercet("queue", "send", "shared", ...Array(45).fill("job"), "--message-group-id", tenant);
+    await tercet("queue", "send", "shared", ...Array(45).fill("job"), "--group", tenant);
   }
   await follow("Overview");
   await expectHeading("Overview");
@@ -233,7 +233,7 @@ async function findsAMessageAndClearsTenants() {
 
   await tercet("queue", "update", "shared", "--rewind", "1h", "--max-rate", "9/s");
   await tercet("queue", "override", "shared", "--max-rate", "1/s");
-  await tercet("queue", "override", "shared", "--tenant", "calm", "--max-in-flight", "2");
+  await tercet("queue", "override", "shared", "--group", "calm", "--max-in-flight", "2");
   await expectText("Rewindable");
   await expectText("1/s (an override; declared: 9/s)");
   await row("Busiest tenants", "calm").getByText("max-in-flight=2").waitFor();

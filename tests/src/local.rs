@@ -119,12 +119,12 @@ impl LocalCluster {
         Client::connect(config).await.expect("connect to the cluster")
     }
 
-    /// Waits until `tercet cluster health` succeeds. A restarted node first has to catch up.
+    /// Waits until `tercet cluster status` succeeds. A restarted node first has to catch up.
     #[track_caller]
     pub fn wait_until_healthy(&self) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let health = self.run(&["cluster", "health"]);
+            let health = self.run(&["cluster", "status", "--wait=0s"]);
             if health.status.success() {
                 return;
             }

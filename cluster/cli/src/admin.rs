@@ -47,7 +47,7 @@ fn check_node(entry: &NodeEntry, status: StatusReply) -> Result<StatusReply, Str
     Err(format!("node {} answers at its address", status.node))
 }
 
-async fn status(address: &str) -> Result<StatusReply, String> {
+pub(crate) async fn status(address: &str) -> Result<StatusReply, String> {
     let channel = connection::connected(address).await.map_err(|error| match error {
         // The address is left out, because the caller's message names the node.
         Error::Call { reason, .. } => reason,

@@ -18,13 +18,13 @@ use crate::key::{self, KeyCommand};
 use crate::kubernetes::{self, KubernetesOptions};
 use crate::message::{self, MessageCommand};
 use crate::node::{self, NodeCommand, ShardCommand};
-use crate::problems;
 use crate::queue::{self, QueueCommand};
 use crate::quota::{self, QuotaCommand};
 use crate::release;
 use crate::role::{self, RoleCommand};
 use crate::run::{self, RunOptions};
 use crate::schedule::{self, ScheduleCommand};
+use crate::settings;
 use crate::status;
 use crate::support_bundle;
 use crate::target::CommonOptions;
@@ -93,15 +93,17 @@ pub(crate) enum TercetCommand {
     /// them.
     #[command(after_help = "Example: tercet export")]
     Export,
-    /// Set up a cluster, see its health, and list its problems.
+    /// Set up a cluster, and see its health, its problems and its settings.
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Install this host's bundle from `tercet cluster init`, and start its services. Run it as root.
     ///
-    /// Run it again to install changed settings or renewed certificates. A running node is restarted only if
+    /// Run it again to install changed settings or renewed certificates. It shows and checks what changes.
+    /// A running node is restarted only if
     /// its settings or keys have changed, and only when every shard keeps a majority without it.
     #[command(after_help = "Examples:
   tercet install queue1.bundle
+  tercet install queue1.bundle --dry-run
   tercet install queue1.bundle --restore s3://backups/tercet@42
 
 To leave no copy of the bundle's keys on the host, pass it through SSH:
@@ -157,6 +159,7 @@ To leave no copy of the bundle's keys on the host, pass it through SSH:
     /// Run the admin pod of the Helm chart. It creates keys, renews certificates, and applies the
     /// chart's nodes and roles.
     #[command(
+        hide = true,
         after_help = "Example: tercet kubernetes plan.json --state /run/tercet --service-account /run/kubernetes"
     )]
     Kubernetes(KubernetesOptions),
@@ -190,29 +193,24 @@ pub(crate) enum ClusterCommand {
         after_help = "Example: tercet cluster add-payments prod --hosts a,b,c --load-balancer pay-lb --site pay.example.com --certificate pay.pem"
     )]
     AddPayments(AddPaymentsOptions),
-    /// Show the health, the nodes, the shards and the queues. Exits with 1 if the cluster is not
-    /// healthy.
+    /// Show how the cluster is: its health, its problems with their next steps, the nodes, the shards and the fullest
+    /// queues. Exits with 1 if the nodes are not healthy, or a problem is critical.
     #[command(after_help = "Examples:
-  tercet cluster status --server 10.0.0.1:7101 --watch
-  tercet cluster status -o json")]
+  tercet cluster status
+  tercet cluster status -o wide
+  tercet cluster status --wait 2m
+  tercet cluster status --server 10.0.0.1:7101 --watch")]
     Status {
         /// Update the page every two seconds, with rates.
         #[arg(long)]
         watch: bool,
+        /// Wait until the nodes are healthy, as between two restarts. Only they decide the exit code then.
+        #[arg(long, value_name = "DURATION", value_parser = units::duration, conflicts_with = "watch")]
+        wait: Option<Duration>,
     },
-    /// Show the health and its reasons. Exits with 1 if the cluster is not healthy.
-    #[command(after_help = "Example: tercet cluster health --wait 2m")]
-    Health {
-        /// Time to wait until the cluster is healthy.
-        #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = units::duration)]
-        wait: Duration,
-    },
-    /// List what needs attention, each with its next step: queues in trouble, expiring messages, pauses,
-    /// failing subscriptions, certificates and nodes. Exits with 1 if there is any problem.
-    #[command(after_help = "Examples:
-  tercet cluster problems
-  tercet cluster problems -o json")]
-    Problems,
+    /// Show the settings with which the nodes are running.
+    #[command(after_help = "Example: tercet cluster settings")]
+    Settings,
     /// Make the time of the nodes' system clocks the cluster's time, even if it is earlier. Check
     /// the clocks first: messages that are too old by them expire at once.
     #[command(after_help = "Example: tercet cluster accept-time")]
@@ -259,19 +257,19 @@ pub(crate) async fn run(
             Box::pin(bundle::add_payments(options, payments)).await
         }
         TercetCommand::Install(install) => Box::pin(bundle::install(options, install)).await,
-        TercetCommand::Cluster(ClusterCommand::Status { watch }) => {
-            status::status(options, watch).await
+        TercetCommand::Cluster(ClusterCommand::Status { watch: true, .. }) => {
+            status::watch(options).await
         }
-        TercetCommand::Cluster(ClusterCommand::Health { wait }) => {
-            status::health(options, wait).await
+        TercetCommand::Cluster(ClusterCommand::Status { wait, .. }) => {
+            status::show(options, wait).await
         }
+        TercetCommand::Cluster(ClusterCommand::Settings) => settings::show(options).await,
         TercetCommand::Cluster(ClusterCommand::AcceptTime { app, force }) => {
             time::accept_time(options, app, force).await
         }
         TercetCommand::Cluster(ClusterCommand::Release { dry_run, confirmation }) => {
             release::release(options, dry_run, confirmation).await
         }
-        TercetCommand::Cluster(ClusterCommand::Problems) => problems::run(options).await,
         TercetCommand::Node(command) => Box::pin(node::run(options, command)).await,
         TercetCommand::Shard(command) => Box::pin(node::run_shard(options, command)).await,
         TercetCommand::Key(command) => key::run(options, command).await,

@@ -71,6 +71,10 @@ impl HttpTarget {
 
     /// Opens a connection, and closes it again before the server gets a request. It has no timeout.
     pub(crate) async fn probe(&self) -> Result<(), String> {
-        tercet_http_client::probe(&self.url.to_string(), &self.authorities).await
+        tercet_http_client::probe(
+            &self.url.to_string(),
+            tercet_http_client::builder(&self.authorities)?,
+        )
+        .await
     }
 }

@@ -6,7 +6,7 @@
 //!      ├──> message                          single messages: find, show, delete, retry, move
 //!      ├──> run                              Lambda handlers as consumers
 //!      ├──> definitions                      apply, export
-//!      ├──> status, problems, node           health, problems, nodes, shards
+//!      ├──> status, settings, node           health and problems, settings, nodes, shards
 //!      ├──> bundle                           installation: cluster init, cluster bundle, install
 //!      ├──> backup, release, check           operation
 //!      ├──> key, cert, quota                 access
@@ -50,6 +50,7 @@ mod role;
 mod run;
 mod safeguard;
 mod schedule;
+mod settings;
 mod status;
 mod support_bundle;
 pub mod target;

@@ -53,6 +53,11 @@ fn name_in(text: &str) -> &str {
     }
 }
 
+/// The message group and the tenant that a `MessageGroupId` stands for in this queue. One of them is empty.
+pub(crate) fn group_or_tenant(queue: &str, id: String) -> (String, String) {
+    if queue.ends_with(".fifo") { (id, String::new()) } else { (String::new(), id) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,10 +7,12 @@
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, IsTerminal as _, Write as _, stderr, stdin};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anstyle::{AnsiColor, Style};
 use clap::ValueEnum;
 use serde_json::{Map, Value};
+use tercet_admin::hosts::NodeHosts;
 
 use crate::error::Error;
 use crate::safeguard;
@@ -243,7 +245,7 @@ pub(crate) fn without_empty_columns(mut records: Vec<Record>) -> Vec<Record> {
 
 /// The header of a column: its name without the unit.
 fn header(name: &str) -> String {
-    let name = name.replace("_per_s", "/s");
+    let name = name.replace("_per_s", "/s").replace("_free_bytes", "_free");
     let name = UNIT_SUFFIXES.iter().find_map(|unit| name.strip_suffix(unit)).unwrap_or(&name);
     name.replace('_', " ").to_uppercase()
 }
@@ -290,8 +292,30 @@ pub(crate) fn page(text: &str) {
 
 /// Prints a note to stderr.
 pub fn note(text: &str) {
-    let text = safeguard::with_cluster_in_hints(text);
+    let text = with_hosts(&safeguard::with_cluster_in_hints(text));
     let _ = writeln!(anstream::stderr().lock(), "{text}");
+}
+
+/// The hosts of the nodes that this command has met.
+static HOSTS: Mutex<NodeHosts> = Mutex::new(NodeHosts::new());
+
+fn hosts() -> MutexGuard<'static, NodeHosts> {
+    HOSTS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Makes the later output name this node by its host.
+pub(crate) fn remember_host(node: &str, address: &str) {
+    hosts().insert(node, address);
+}
+
+/// See [`NodeHosts::name`].
+pub(crate) fn host_name(node: &str) -> String {
+    hosts().name(node).to_owned()
+}
+
+/// See [`NodeHosts::add_to`].
+pub(crate) fn with_hosts(text: &str) -> String {
+    hosts().add_to(text)
 }
 
 /// Confirmation of a change that cannot be undone.
@@ -349,7 +373,7 @@ impl Progress {
     /// Replaces the progress line.
     pub fn show(&mut self, text: &str) {
         if self.is_terminal {
-            let _ = write!(stderr().lock(), "\r\x1b[K{text}");
+            let _ = write!(stderr().lock(), "\r\x1b[K{}", with_hosts(text));
         } else if self.updates.is_multiple_of(PROGRESS_INTERVAL) {
             note(text);
         }

@@ -76,7 +76,7 @@ async fn held_shards(cluster: &ClusterFile) -> Result<Vec<HeldShard>, Error> {
                 Ok(shards) => break held.extend(shards),
                 Err(reason) if Instant::now() > until => {
                     return Err(Error::Other(format!(
-                        "{kind}: {reason}; see: tercet cluster health"
+                        "{kind}: {reason}; see: tercet cluster status"
                     )));
                 }
                 Err(_) => sleep(STATUS_POLL_INTERVAL).await,

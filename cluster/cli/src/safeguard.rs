@@ -11,20 +11,18 @@ use crate::error::Error;
 use crate::output::note;
 
 /// The last words of the commands that change nothing. Any other command counts as a change.
-const READING_COMMANDS: [&str; 19] = [
+const READING_COMMANDS: [&str; 17] = [
     "audit",
     "check-stop",
     "describe",
     "export",
-    "health",
     "inflows",
     "inspect",
     "list",
     "peek",
-    "problems",
     "replicas",
-    "restore",
     "search",
+    "settings",
     "show",
     "statement",
     "status",

@@ -1,6 +1,7 @@
 //! State of a cluster at one moment, from the statuses of all its nodes. `tercet cluster status`,
-//! `health`, `node list` and `shard list` print parts of it.
+//! `node list` and `shard list` print parts of it.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -8,9 +9,11 @@ use futures::future::{join, join_all};
 use serde_json::{Value, json};
 use tercet_admin::BackupHealth;
 use tercet_admin::health::{HealthReport, disk_problem};
+use tercet_admin::hosts::host_of;
 use tercet_admin::placement::ShardMembers;
+use tercet_admin::problem_list::CRITICAL;
 use tercet_proto::admin::v1::{
-    QueueOverview, QueuesRequest, Role, ShardKind, ShardStatus, StatusReply,
+    Problem, QueueOverview, QueuesRequest, Role, ShardKind, ShardStatus, StatusReply,
 };
 use tokio::time::{Instant, timeout};
 
@@ -19,20 +22,25 @@ use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
 use crate::interrupt::interrupts;
 use crate::limits::{STATUS_TIMEOUT, WATCH_INTERVAL};
-use crate::output::{BAD, GOOD, Output, Record, WARNING, out, page};
+use crate::output::{BAD, GOOD, Output, Record, WARNING, host_name, out, page, with_hosts};
 use crate::target::{CommonOptions, PolledCluster};
 use crate::time::{own_clock_warning, own_time_ms};
-use crate::units::{SECONDS_PER_DAY, format_duration_ms};
+use crate::units::{SECONDS_PER_DAY, format_bytes, format_duration_ms};
 use crate::warnings::warnings;
 
-const BYTES_PER_GB: u64 = 1_000_000_000;
-/// Pause between two checks of `cluster health --wait`.
+/// The page shows so many queues, unless it is wide.
+const FULLEST_QUEUES: usize = 10;
+/// Pause between two checks of `cluster status --wait`.
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The statuses of all nodes.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterView {
-    health: HealthReport,
+    pub(crate) health: HealthReport,
+    /// Empty until [`Self::with_problems`].
+    problems: Vec<Problem>,
+    /// The gRPC addresses by the names of their nodes.
+    pub(crate) addresses: BTreeMap<String, String>,
     /// Queue nodes first.
     pub(crate) nodes: Vec<NodeView>,
     /// The queues by name.
@@ -51,7 +59,13 @@ impl ClusterView {
         let queues = fetch_queues(cluster.of(NodeKind::Queue), &queue).await;
         let mut view = Self::new(queue, app, queues);
         view.health.warnings.extend(own_clock_warning(&view.nodes, own_time_ms()));
+        view.addresses =
+            cluster.nodes().map(|(_, it)| (it.node.clone(), it.grpc.clone())).collect();
         view
+    }
+
+    async fn with_problems(self, options: &CommonOptions) -> Self {
+        Self { problems: crate::problems::fetch(options, &self).await, ..self }
     }
 
     pub(crate) fn new(
@@ -67,8 +81,15 @@ impl ClusterView {
         }
         let queues = queues.into_iter().map(|queue| (queue.queue.clone(), queue));
         let nodes: Vec<NodeView> = queue.into_iter().chain(app).collect();
-        health.warnings = [health.all_warnings(), warnings(&nodes)].concat();
-        Self { health, nodes, queues: queues.collect(), fetched_at: Instant::now() }
+        health.warnings.extend(warnings(&nodes).iter().map(|line| with_hosts(line)));
+        Self {
+            health,
+            problems: Vec::new(),
+            addresses: BTreeMap::new(),
+            nodes,
+            queues: queues.collect(),
+            fetched_at: Instant::now(),
+        }
     }
 
     pub(crate) const fn is_healthy(&self) -> bool {
@@ -82,19 +103,27 @@ impl ClusterView {
         reasons.filter(move |reason| reason.ends_with(command))
     }
 
-    /// The health in one word, its reasons, and warnings.
-    pub(crate) fn summary(&self) -> Vec<String> {
-        let colour = match (self.health.is_healthy(), self.health.is_unavailable) {
-            (true, _) => GOOD,
-            (false, false) => WARNING,
-            (false, true) => BAD,
+    fn is_fine(&self) -> bool {
+        self.is_healthy() && self.problems.iter().all(|problem| problem.severity != CRITICAL)
+    }
+
+    /// The verdict, and the last backup.
+    fn summary(&self) -> String {
+        let (colour, verdict) = if self.health.is_unavailable {
+            (BAD, "unavailable")
+        } else if self.health.is_unreachable() {
+            (BAD, "unreachable for clients")
+        } else if !self.is_healthy() {
+            (WARNING, "degraded")
+        } else if self.is_fine() {
+            (GOOD, "healthy")
+        } else {
+            (BAD, "healthy nodes, but a critical problem")
         };
-        let reasons = self.health.reasons.iter().map(|reason| format!("  {reason}"));
-        let warnings = self.health.warnings.iter().map(|warning| format!("  warning: {warning}"));
-        let word = format!("{colour}{}{colour:#}", self.health.summary());
-        let backup = self.health.backup.iter().flat_map(backup_lines);
-        let lines = std::iter::once(word).chain(reasons).chain(warnings).chain(backup);
-        lines.map(|line| crate::safeguard::with_cluster_in_hints(&line)).collect()
+
+        let mut lines = vec![format!("{colour}{verdict}{colour:#}")];
+        lines.extend(self.health.backup.iter().flat_map(backup_lines));
+        lines.join("\n")
     }
 
     /// One record for each node. If an earlier view is given, the records include the rates since
@@ -117,24 +146,24 @@ impl ClusterView {
             });
             let is_up = view.reply.is_ok();
             let fsync = status.fsync.unwrap_or_default();
-            let microseconds = |value: u64| format!("{value} us");
             let record = Record::default()
+                .with("host", self.addresses.get(&view.node).map(|address| host_of(address)))
                 .with("node", view.node.as_str())
                 .with_text("up", is_up, if is_up { "up" } else { "down" })
                 .with_text("leads", leads, format!("{leads} of {}", shards.len()))
                 .with("behind", behind.unwrap_or_default())
                 .with("entries_per_s", rate)
-                .with_text("fsync_p50_us", fsync.p50_us, microseconds(fsync.p50_us))
-                .with_text("fsync_p99_us", fsync.p99_us, microseconds(fsync.p99_us))
+                .with_text("fsync_p50_us", fsync.p50_us, format_us(fsync.p50_us))
+                .with_text("fsync_p99_us", fsync.p99_us, format_us(fsync.p99_us))
                 .with_text(
                     "disk_free_bytes",
                     status.disk_free_bytes,
-                    format!("{} GB", status.disk_free_bytes / BYTES_PER_GB),
+                    format_bytes(status.disk_free_bytes),
                 )
                 .with("version", status.version.as_str())
                 .with("problems", problems(view).join("; "));
             let record = with_details(record, &status);
-            if is_up { record } else { record.unknown_except(&["node", "up", "problems"]) }
+            if is_up { record } else { record.unknown_except(&["host", "node", "up", "problems"]) }
         };
         self.nodes.iter().map(record).collect()
     }
@@ -151,7 +180,7 @@ impl ClusterView {
         let shards = node.reply.as_ref().map(|status| status.shards.as_slice()).unwrap_or_default();
         let record = |shard: &ShardStatus| {
             Record::default()
-                .with("node", node.node.as_str())
+                .with_text("node", node.node.as_str(), host_name(&node.node))
                 .with("shard", shard.shard)
                 .with("machine", state_machine(&node.node, shard))
                 .with("role", role(shard))
@@ -161,7 +190,7 @@ impl ClusterView {
                 .with("applied", shard.applied_index)
                 .with("behind", entries_behind(&committed, &node.node, shard))
                 .with("snapshot", shard.snapshot_index)
-                .with("leader", shard.leader.as_str())
+                .with_text("leader", shard.leader.as_str(), host_name(&shard.leader))
                 .with("feature_level", shard.feature_level)
                 .with("halted", shard.halted.as_str())
                 .with("repairing", shard.repairing.as_str())
@@ -188,16 +217,24 @@ impl ClusterView {
             Record::default()
                 .with("shard", *shard)
                 .with("machine", *state_machine)
-                .with("leader", members.leader)
-                .with("voters", members.voters.into_iter().collect::<Vec<_>>())
-                .with("learners", members.learners.into_iter().collect::<Vec<_>>())
+                .with_text("leader", members.leader.clone(), host_names([&members.leader]))
+                .with_text(
+                    "voters",
+                    Vec::from_iter(members.voters.clone()),
+                    host_names(&members.voters),
+                )
+                .with_text(
+                    "learners",
+                    Vec::from_iter(members.learners.clone()),
+                    host_names(&members.learners),
+                )
                 .with("term", leader.map(|leader| leader.term))
                 .with("committed", leader.map(|leader| leader.committed_index))
         };
         leaders.iter().map(record).collect()
     }
 
-    /// One record for each queue. If an earlier view is given, the records include the rates since
+    /// One record for each queue, the fullest first. If an earlier view is given, the records include the rates since
     /// then.
     pub(crate) fn queue_records(&self, before: Option<&Self>) -> Vec<Record> {
         let record = |queue: &QueueOverview| {
@@ -224,7 +261,9 @@ impl ClusterView {
                 .with("acked", queue.acked)
                 .wide()
         };
-        self.queues.values().map(record).collect()
+        let mut queues: Vec<&QueueOverview> = self.queues.values().collect();
+        queues.sort_by_key(|queue| Reverse(queue.visible + queue.leased));
+        queues.into_iter().map(record).collect()
     }
 
     /// The whole view as JSON, for scripts.
@@ -244,7 +283,8 @@ impl ClusterView {
         json!({
             "health": self.health.summary(),
             "reasons": self.health.reasons,
-            "warnings": self.health.warnings,
+            "warnings": self.health.all_warnings(),
+            "problems": self.problems.iter().map(|it| crate::problems::record(it).json()).collect::<Vec<_>>(),
             "backup": self.health.backup.as_ref().map(backup_json),
             "nodes": nodes.collect::<Vec<_>>(),
             "placement": shards.iter().map(placement).collect::<Vec<_>>(),
@@ -268,19 +308,40 @@ impl ClusterView {
         if output == Output::Json {
             return self.json().to_string();
         }
-        let mut parts = vec![
-            self.summary().join("\n"),
-            output.table(&self.node_records(before)),
-            output.table(&self.shard_records()),
-        ];
+
+        let mut parts = vec![self.summary()];
+        parts.extend(self.problems.iter().map(crate::problems::paragraph));
+        parts.push(output.table(&self.node_records(before)));
+        parts.push(output.table(&self.shard_records()));
+
+        let mut queues = self.queue_records(before);
         if output == Output::Wide {
             let replicas = self.nodes.iter().flat_map(|node| self.replica_records(node));
             parts.push(output.table(&replicas.collect::<Vec<_>>()));
+        } else {
+            queues.truncate(FULLEST_QUEUES);
         }
-        parts.push(output.table(&self.queue_records(before)));
+        parts.push(output.table(&queues));
+        if queues.len() < self.queues.len() {
+            parts.push(format!(
+                "These are the fullest of {} queues; -o wide shows all.",
+                self.queues.len()
+            ));
+        }
+
         parts.retain(|part| !part.is_empty());
         parts.join("\n\n")
     }
+}
+
+fn host_names<'a>(nodes: impl IntoIterator<Item = &'a String>) -> String {
+    let names: Vec<String> =
+        nodes.into_iter().filter(|node| !node.is_empty()).map(|node| host_name(node)).collect();
+    if names.is_empty() { "-".to_owned() } else { names.join(",") }
+}
+
+fn format_us(duration_us: u64) -> String {
+    format!("{}.{} ms", duration_us / 1_000, duration_us % 1_000 / 100)
 }
 
 /// The age of the last backup, and why the next one fails.
@@ -445,40 +506,34 @@ fn state_machine(node: &str, shard: &ShardStatus) -> &'static str {
     }
 }
 
-/// Prints the whole state, and with `watch` repeats that until Ctrl-C. Returns `true` if the
-/// cluster is healthy.
-pub(crate) async fn status(options: &CommonOptions, watch: bool) -> Result<bool, Error> {
+/// Prints the state again and again, until Ctrl-C. Returns `true` if all was fine at the end.
+pub(crate) async fn watch(options: &CommonOptions) -> Result<bool, Error> {
     let output = options.output;
-    if !watch {
-        let view = ClusterView::fetch(&options.cluster.nodes().await?).await;
-        out(&view.text(output, None));
-        return Ok(view.is_healthy());
-    }
     let mut interrupts = interrupts()?;
     let mut cluster = PolledCluster::new(&options.cluster).await?;
     let mut before: Option<ClusterView> = None;
     loop {
-        let view = async { ClusterView::fetch(cluster.nodes().await).await };
-        let is_healthy = before.as_ref().is_some_and(ClusterView::is_healthy);
+        let view =
+            async { ClusterView::fetch(cluster.nodes().await).await.with_problems(options).await };
+        let is_fine = before.as_ref().is_some_and(ClusterView::is_fine);
         let view = tokio::select! {
             view = view => view,
-            _ = interrupts.recv() => return Ok(is_healthy),
+            _ = interrupts.recv() => return Ok(is_fine),
         };
         page(&view.text(output, before.as_ref()));
-        let is_healthy = view.is_healthy();
+        let is_fine = view.is_fine();
         before = Some(view);
         if timeout(WATCH_INTERVAL, interrupts.recv()).await.is_ok() {
-            return Ok(is_healthy);
+            return Ok(is_fine);
         }
     }
 }
 
-/// Waits up to `wait` for the cluster to be healthy, and prints the health and its reasons. Returns
-/// `true` if the cluster is healthy.
-pub(crate) async fn health(options: &CommonOptions, wait: Duration) -> Result<bool, Error> {
+/// Prints the state, after at most `wait` for healthy nodes. Returns the verdict.
+pub(crate) async fn show(options: &CommonOptions, wait: Option<Duration>) -> Result<bool, Error> {
     let started = Instant::now();
     let view = loop {
-        let is_last_try = started.elapsed() >= wait;
+        let is_last_try = started.elapsed() >= wait.unwrap_or_default();
         match options.cluster.nodes().await {
             Ok(cluster) => {
                 let view = ClusterView::fetch(&cluster).await;
@@ -492,13 +547,10 @@ pub(crate) async fn health(options: &CommonOptions, wait: Duration) -> Result<bo
         }
         tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
     };
-    let record = Record::default()
-        .with("health", view.health.summary())
-        .with("reasons", view.health.reasons.clone())
-        .with("warnings", view.health.warnings.clone())
-        .with("backup", view.health.backup.as_ref().map(backup_json));
-    options.output.result(&view.summary().join("\n"), &record);
-    Ok(view.is_healthy())
+
+    let view = view.with_problems(options).await;
+    out(&view.text(options.output, None));
+    Ok(if wait.is_some() { view.is_healthy() } else { view.is_fine() })
 }
 
 #[cfg(test)]
@@ -566,9 +618,11 @@ pub(crate) mod tests {
 
     #[test]
     fn the_text_begins_with_the_health_and_its_reasons() {
-        let text = cluster(100, 50).text(Output::Text, None);
+        let mut view = cluster(100, 50);
+        view.problems = tercet_admin::problem_list::of_cluster(&view.health);
+        let text = view.text(Output::Text, None);
         let text = anstream::adapter::strip_str(&text).to_string();
-        assert!(text.starts_with("degraded\n  node 3 is down"), "{text}");
-        assert!(text.contains("\nNODE") && text.contains("\nQUEUE"), "{text}");
+        assert!(text.starts_with("degraded\n\nwarning: node 3 is down"), "{text}");
+        assert!(text.contains("\nHOST") && text.contains("\nQUEUE"), "{text}");
     }
 }

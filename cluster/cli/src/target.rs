@@ -35,7 +35,7 @@ use crate::context::Contexts;
 use crate::error::Error;
 use crate::limits::{CALL_TIMEOUT, DEV_GRPC_PORT, DEV_PROBE_TIMEOUT, STATUS_TIMEOUT};
 use crate::local;
-use crate::output::Output;
+use crate::output::{Output, remember_host};
 use crate::safeguard;
 
 /// The current context when the command began. `tercet context use` in another terminal must not send
@@ -243,6 +243,11 @@ impl ClusterOptions {
             Location::Dev => {
                 connection::configure_for_dev()?;
                 discover(&[format!("127.0.0.1:{DEV_GRPC_PORT}")]).await.map_err(|error| {
+                    if let Some(flags) = crate::bundle::flags_for_own_node() {
+                        return Error::Other(format!(
+                            "no cluster is named; for that of this host, add: {flags}"
+                        ));
+                    }
                     Error::Other(format!(
                         "{error}; start a test server with `tercet dev`, or name a cluster with \
                          --server, --context or --dir"
@@ -393,7 +398,8 @@ async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
     let views = join_all(entries.iter().map(std::slice::from_ref).map(admin::fetch_statuses)).await;
     check_format_version(views.iter().flatten().filter_map(|view| view.reply.as_ref().ok()))?;
     let mut cluster = ClusterFile::default();
-    let (mut reason, mut unreachable) = (String::new(), Vec::new());
+    let mut reasons = Vec::new();
+    let mut unreachable = Vec::new();
     let mut are_members_known = false;
     for (view, server) in views.into_iter().flatten().zip(servers) {
         match view.reply {
@@ -402,12 +408,13 @@ async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
                 add_reported_nodes(&mut cluster, &status, server);
             }
             Err(error) => {
-                reason = format!("{server}: {error}");
+                reasons.push(format!("{server}: {error}"));
                 unreachable.push(server);
             }
         }
     }
     if cluster.nodes().next().is_none() {
+        let reason = reasons.join("; ");
         if reason.contains("key pair") {
             return Err(Error::Other(format!("{reason}; name a valid one with --key FILE")));
         }
@@ -472,6 +479,7 @@ fn add_reported_nodes(cluster: &mut ClusterFile, status: &StatusReply, server: &
     let list = cluster.of_mut(kind);
     for (node, grpc) in addresses {
         if !list.iter().any(|listed| listed.node == node) {
+            remember_host(&node, &grpc);
             list.push(entry(&node, &grpc));
         }
     }

@@ -45,7 +45,7 @@ pub(crate) async fn accept_time(
     let began = Instant::now();
     while ClusterView::fetch(&cluster).await.problems_of_time(is_app).next().is_some() {
         if began.elapsed() > FOLLOW_TIMEOUT {
-            output::note("some node or shard has another time still; see: tercet cluster health");
+            output::note("some node or shard has another time still; see: tercet cluster status");
             break;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -85,7 +85,7 @@ pub(crate) enum TopicCommand {
         #[arg(help_heading = CMQ_OPTIONS)]
         routing_key: String,
         /// Header of the messages. Repeatable.
-        #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_name_value)]
+        #[arg(long = "header", hide_short_help = true, value_name = "NAME=VALUE", value_parser = parse_name_value)]
         headers: Vec<(String, String)>,
         /// Attribute of the messages, of the type String. Repeatable.
         #[arg(long = "attribute", value_name = "NAME=VALUE", value_parser = parse_name_value)]

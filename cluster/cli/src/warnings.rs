@@ -19,12 +19,9 @@ pub(crate) fn warnings(views: &[NodeView]) -> Vec<String> {
     lines.extend(clock_warnings(&responding));
     lines.extend(version_warning(&responding));
     for &(node, status) in &responding {
-        lines.extend(status.blocked.iter().cloned());
         lines.extend(pending_replacements(&status.node_replacement, views));
         if status.drained {
-            lines.push(format!(
-                "node {node} is drained and leads no shard; undo with: tercet node undrain {node}"
-            ));
+            lines.push(format!("node {node} is drained; undo with: tercet node undrain {node}"));
         }
     }
     lines
@@ -125,12 +122,9 @@ mod tests {
             |status| status.version = "2".to_owned(),
             &["the nodes run different versions: 1 on 1, 2; 2 on 3; finish the upgrade"],
         );
-        let blocked =
-            "queue orders: 3 messages wait for queue dead (7 min so far): the queue is full";
-        check(|status| status.blocked = vec![blocked.to_owned()], &[blocked]);
         check(
             |status| status.drained = true,
-            &["node 3 is drained and leads no shard; undo with: tercet node undrain 3"],
+            &["node 3 is drained; undo with: tercet node undrain 3"],
         );
         check(|status| status.node_replacement = "node 4 is gone".to_owned(), &["node 4 is gone"]);
         let stale = "node 2 has been down for 5 s; node 4 has been down for 9 s";

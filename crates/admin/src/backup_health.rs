@@ -1,5 +1,8 @@
 //! The state of a cluster's scheduled backups, from the statuses of its nodes.
 
+use std::collections::BTreeSet;
+use std::num::NonZero;
+
 use tercet_proto::admin::v1::{BackupStatus, StatusReply};
 
 use crate::health::cluster_time_ms;
@@ -42,7 +45,7 @@ impl BackupHealth {
 
     /// They have no figure that keeps changing, because they are also labels of a metric.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        const REASON: &str = "tercet cluster health shows the reason as \"backup error\"";
+        const REASON: &str = "see docs/runbooks/backups.md";
         let mut warnings = Vec::new();
         if self.age_ms > self.max_age_ms() {
             let reason = if !self.status.error.is_empty() {
@@ -71,6 +74,39 @@ impl BackupHealth {
     }
 }
 
+/// What is wrong with the targets of the queue nodes.
+pub(crate) fn warnings_of_targets<'a>(
+    nodes: impl Iterator<Item = &'a StatusReply> + Clone,
+) -> Vec<String> {
+    if nodes.clone().all(|node| node.backup.is_none()) {
+        return vec![
+            "the cluster takes no backups; set backup-target, as docs/operate/backup.md shows"
+                .to_owned(),
+        ];
+    }
+
+    let mut warnings = Vec::new();
+    let mut directories = BTreeSet::new();
+    for StatusReply { node, backup, .. } in nodes {
+        match backup {
+            Some(backup) => directories.extend(NonZero::new(backup.directory_id)),
+            None => warnings.push(format!(
+                "node {node} has no backup-target, so backups end while it leads; compare the nodes with: \
+                 tercet cluster settings"
+            )),
+        }
+    }
+
+    if directories.len() > 1 {
+        warnings.push(
+            "the nodes do not share the folder of the backups, so a backup is lost with its node; mount one file \
+             system there on all nodes, or use a bucket"
+                .to_owned(),
+        );
+    }
+    warnings
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -89,6 +125,24 @@ mod tests {
             uptime_ms: 5_000,
             backup: Some(backup),
             ..StatusReply::default()
+        }
+    }
+
+    #[test]
+    fn backups_that_are_missing_or_on_a_nodes_own_disk_are_a_problem() {
+        for (directories, expected) in [
+            ([None, None], "takes no backups"),
+            ([Some(0), None], "has no backup-target"),
+            ([Some(7), Some(8)], "do not share"),
+            ([Some(7), Some(0)], ""),
+        ] {
+            let nodes = directories.map(|id| StatusReply {
+                backup: id
+                    .map(|directory_id| BackupStatus { directory_id, ..BackupStatus::default() }),
+                ..StatusReply::default()
+            });
+            let text = warnings_of_targets(nodes.iter()).concat();
+            assert!(text.contains(expected) && text.is_empty() == expected.is_empty(), "{text}");
         }
     }
 

@@ -12,13 +12,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tercet_machine::{FORMAT_VERSION, ShardId};
 use tercet_proto::admin::v1::{
-    DiskHealth, ReachedLimit, Role, ShardKind, ShardStatus, StatusReply,
+    AddressProbe, DiskHealth, ReachedLimit, Role, ShardKind, ShardStatus, StatusReply,
 };
 use tercet_proto::limits::MIN_DISK_FREE_PERCENT;
 
-use crate::backup_health::BackupHealth;
+use crate::backup_health::{self, BackupHealth};
+use crate::hosts::NodeHosts;
 use crate::placement::{Placement, REPLICAS};
 use crate::problem::Problem;
+use crate::public_address;
 use crate::recovery::MissingMajority;
 
 /// Nodes whose cluster times differ by more than this disagree.
@@ -52,12 +54,14 @@ pub struct HealthReport {
     pub backup: Option<BackupHealth>,
     /// The certificates that should be renewed.
     pub certificates: Vec<ExpiringCertificate>,
+    /// The addresses of clients that fail from all nodes, although the shards serve.
+    pub failing_addresses: Vec<AddressProbe>,
 }
 
 /// A certificate that ends soon.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpiringCertificate {
-    /// The node that uses it.
+    /// The node that uses it, as in "node 2 (queue2)".
     pub node: String,
     /// Such as "certificate" or "certificate authority".
     pub what: &'static str,
@@ -70,6 +74,12 @@ impl HealthReport {
     #[must_use]
     pub const fn is_healthy(&self) -> bool {
         self.reasons.is_empty()
+    }
+
+    /// Whether an address of the clients has stopped working.
+    #[must_use]
+    pub fn is_unreachable(&self) -> bool {
+        self.failing_addresses.iter().any(|address| address.has_worked)
     }
 
     /// One word: healthy, degraded or unavailable.
@@ -85,9 +95,10 @@ impl HealthReport {
     /// The warnings, and a line for each certificate that ends soon.
     #[must_use]
     pub fn all_warnings(&self) -> Vec<String> {
-        let certificates = self.certificates.iter().map(|it| {
-            format!("node {}: the {} expires in {} days", it.node, it.what, it.days_left)
-        });
+        let certificates = self
+            .certificates
+            .iter()
+            .map(|it| format!("{}: the {} expires in {} days", it.node, it.what, it.days_left));
         self.warnings.iter().cloned().chain(certificates).collect()
     }
 
@@ -99,6 +110,21 @@ impl HealthReport {
         if is_app(nodes.iter().filter_map(|(_, status)| status.as_ref().ok())) {
             let reasons = self.reasons[first_reason..].iter_mut();
             reasons.filter(|it| it.ends_with("accept-time")).for_each(|it| it.push_str(" --app"));
+        }
+
+        let statuses = nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
+        if !self.is_unavailable {
+            self.failing_addresses.extend(public_address::failing(statuses.clone()));
+        }
+
+        let hosts = NodeHosts::of(statuses.clone());
+        if !hosts.are_local() && !is_app(statuses.clone()) {
+            self.warnings.extend(backup_health::warnings_of_targets(statuses));
+        }
+
+        let of_certificates = self.certificates.iter_mut().map(|it| &mut it.node);
+        for line in self.reasons.iter_mut().chain(&mut self.warnings).chain(of_certificates) {
+            *line = hosts.add_to(line);
         }
     }
 
@@ -238,7 +264,7 @@ impl HealthReport {
         if !certificate.reload_error.is_empty() {
             self.warnings.push(format!(
                 "node {node}: the new certificate files are invalid, so the old ones stay in use; \
-                 see the reason with: tercet cluster status"
+                 see the reason with: tercet node list"
             ));
         }
         for (what, seconds_left) in [
@@ -252,7 +278,7 @@ impl HealthReport {
             let days_left = seconds_left / SECONDS_PER_DAY;
             if days_left < MIN_CERTIFICATE_DAYS {
                 self.certificates.push(ExpiringCertificate {
-                    node: node.to_owned(),
+                    node: format!("node {node}"),
                     what,
                     days_left,
                 });

@@ -4,10 +4,12 @@
 mod backup_health;
 pub mod health;
 pub mod hex;
+pub mod hosts;
 mod node_kind;
 pub mod placement;
 mod problem;
 pub mod problem_list;
+mod public_address;
 pub mod recovery;
 pub mod replica_check;
 

@@ -70,7 +70,7 @@ pub(crate) enum Problem<'a> {
 
     // Of a shard.
     #[error(
-        "no leader; unless one is elected within seconds, start or undrain a majority of its voters, \
+        "no leader; unless one is elected within seconds, start a majority of its voters, \
          or if their disks are lost, run: {recover}"
     )]
     NoLeader { recover: &'a str },
@@ -116,7 +116,7 @@ pub(crate) enum Problem<'a> {
     // Of a replica.
     #[error("has no replica; read its log")]
     NoReplica,
-    #[error("has halted: {reason}; see \"Halted shards\" in docs/operate/troubleshoot.md")]
+    #[error("has halted: {reason}; see docs/runbooks/halted-shard.md")]
     Halted { reason: &'a str },
     #[error("has damaged data: {damage}; if this repeats, replace the disk")]
     Repairing { damage: &'a str },

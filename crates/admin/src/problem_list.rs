@@ -1,18 +1,19 @@
 //! The kinds of problems that need attention, and the problems that follow from a cluster's health.
 //! The queue server adds those of its queues and topics.
 
-use tercet_proto::admin::v1::Problem;
+use tercet_proto::admin::v1::{AddressProbe, Problem};
 
 use crate::health::{ExpiringCertificate, HealthReport};
 
 /// From this many days before its end, a certificate is a critical problem.
 const CRITICAL_CERTIFICATE_DAYS: u64 = 7;
-/// It shows the details of any problem of the cluster.
-const STATUS_COMMAND: &str = "tercet cluster status";
+/// More queues or topics with one kind of problem become one entry, which names so many of them.
+const MAX_UNGROUPED: usize = 5;
 
 /// The severity if service or messages are lost, or will be soon.
 pub const CRITICAL: &str = "critical";
-const WARNING: &str = "warning";
+/// The severity if somebody should look at it within a day.
+pub const WARNING: &str = "warning";
 /// Somebody has chosen it, and may forget it.
 const INFO: &str = "info";
 
@@ -21,6 +22,8 @@ const INFO: &str = "info";
 pub enum ProblemKind {
     /// A reason of the health while a shard does not serve.
     Unavailable,
+    /// The address of the clients has stopped working.
+    Unreachable,
     /// The oldest message has used up most of its retention.
     MessagesExpiring,
     /// Messages have outlived the retention.
@@ -59,8 +62,9 @@ pub enum ProblemKind {
 
 impl ProblemKind {
     /// All kinds, the most urgent first.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Unavailable,
+        Self::Unreachable,
         Self::MessagesExpiring,
         Self::MessagesExpired,
         Self::Degraded,
@@ -85,6 +89,7 @@ impl ProblemKind {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Unavailable => "unavailable",
+            Self::Unreachable => "unreachable",
             Self::MessagesExpiring => "messages_expiring",
             Self::MessagesExpired => "messages_expired",
             Self::Degraded => "degraded",
@@ -115,7 +120,10 @@ impl ProblemKind {
     #[must_use]
     pub fn problem(self) -> Problem {
         let severity = match self {
-            Self::Unavailable | Self::MessagesExpiring | Self::MessagesExpired => CRITICAL,
+            Self::Unavailable
+            | Self::Unreachable
+            | Self::MessagesExpiring
+            | Self::MessagesExpired => CRITICAL,
             Self::QueuePaused | Self::TenantPaused => INFO,
             _ => WARNING,
         };
@@ -127,12 +135,48 @@ impl ProblemKind {
     }
 }
 
-/// Puts the most urgent problems first. A kind that only a newer node knows comes last.
+/// Puts the cluster's problems before those of queues and topics, and in both parts the most urgent first.
+/// A kind that only a newer node knows comes last.
 pub fn sort(problems: &mut [Problem]) {
     problems.sort_by_cached_key(|problem| {
         let rank = ProblemKind::ALL.iter().position(|kind| kind.matches(problem));
-        (problem.severity != CRITICAL, rank.unwrap_or(usize::MAX))
+        (!subject_of(problem).is_empty(), problem.severity != CRITICAL, rank.unwrap_or(usize::MAX))
     });
+}
+
+/// The queue or topic of a problem. It is empty for one of the cluster.
+#[must_use]
+pub fn subject_of(problem: &Problem) -> &str {
+    if problem.queue.is_empty() { &problem.topic } else { &problem.queue }
+}
+
+/// Makes one entry of many problems of one kind. The list must be sorted.
+#[must_use]
+pub fn group(problems: &[Problem]) -> Vec<Problem> {
+    let mut grouped = Vec::new();
+    for alike in problems.chunk_by(are_alike) {
+        match alike {
+            [first, ..] if alike.len() > MAX_UNGROUPED => grouped.push(summarize(first, alike)),
+            _ => grouped.extend_from_slice(alike),
+        }
+    }
+    grouped
+}
+
+fn are_alike(one: &Problem, other: &Problem) -> bool {
+    !subject_of(one).is_empty() && one.kind == other.kind && one.severity == other.severity
+}
+
+fn summarize(first: &Problem, all: &[Problem]) -> Problem {
+    let examples: Vec<&str> = all.iter().take(MAX_UNGROUPED).map(subject_of).collect();
+    let kind = first.kind.replace('_', " ");
+    Problem {
+        kind: first.kind.clone(),
+        severity: first.severity.clone(),
+        reason: format!("{kind}, {} times: {} and others", all.len(), examples.join(", ")),
+        command: "tercet cluster status -o wide".to_owned(),
+        ..Problem::default()
+    }
 }
 
 /// A text as one word for a shell. Any sender chooses the name of a tenant, and an operator pastes it.
@@ -148,7 +192,12 @@ pub fn quoted(text: &str) -> String {
 pub fn of_cluster(health: &HealthReport) -> Vec<Problem> {
     let reasons = health.reasons.iter().map(|line| from_line(kind_of_reasons(health), line));
     let warnings = health.warnings.iter().map(|line| from_line(ProblemKind::ClusterWarning, line));
-    reasons.chain(health.certificates.iter().map(of_certificate)).chain(warnings).collect()
+    let addresses = health.failing_addresses.iter().map(of_address);
+    reasons
+        .chain(addresses)
+        .chain(health.certificates.iter().map(of_certificate))
+        .chain(warnings)
+        .collect()
 }
 
 /// What a caller learns in place of [`of_cluster`] if it may not read all names.
@@ -157,7 +206,6 @@ pub fn of_cluster_without_reasons(health: &HealthReport) -> Option<Problem> {
     (!health.is_healthy()).then(|| Problem {
         reason: format!("the cluster is {}", health.summary()),
         advice: "Tell the operator of the cluster.".to_owned(),
-        command: "tercet cluster health".to_owned(),
         ..kind_of_reasons(health).problem()
     })
 }
@@ -179,14 +227,34 @@ fn from_line(kind: ProblemKind, line: &str) -> Problem {
         first.make_ascii_uppercase();
         advice.extend(command.is_none().then_some('.'));
     }
-    let command = command.unwrap_or(STATUS_COMMAND).to_owned();
+    let command = command.unwrap_or_default().to_owned();
     Problem { reason: reason.to_owned(), advice, command, ..kind.problem() }
+}
+
+fn of_address(AddressProbe { address, has_worked, error }: &AddressProbe) -> Problem {
+    let details = format!("The last probe: {error}.");
+    if *has_worked {
+        return Problem {
+            reason: format!("the clients' address {address} fails from all nodes"),
+            details,
+            advice: "Check the load balancer and DNS; see docs/runbooks/unreachable.md.".to_owned(),
+            ..ProblemKind::Unreachable.problem()
+        };
+    }
+
+    Problem {
+        reason: format!("no node has ever reached the clients' address {address}"),
+        details,
+        advice: "Let the nodes reach the load balancer, or nobody is paged when it fails."
+            .to_owned(),
+        ..ProblemKind::ClusterWarning.problem()
+    }
 }
 
 fn of_certificate(certificate: &ExpiringCertificate) -> Problem {
     let ExpiringCertificate { node, what, days_left } = certificate;
     let mut problem = Problem {
-        reason: format!("node {node}: the {what} expires soon"),
+        reason: format!("{node}: the {what} expires soon"),
         details: format!("Whole days left: {days_left}. After that, nobody accepts it."),
         advice: "Write the bundles again with `tercet cluster bundle DIR`, and install them. With Helm, read \
                  the log of the admin pod, which renews them. For your own certificates, see docs/operate/certificates.md.".to_owned(),
@@ -204,13 +272,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_cluster_comes_first_and_many_problems_of_one_kind_are_one_entry() {
+        let of_queue =
+            |number| Problem { queue: format!("q{number}"), ..ProblemKind::NoConsumer.problem() };
+        let mut problems: Vec<Problem> = (0..300).map(of_queue).collect();
+        problems.push(from_line(ProblemKind::ClusterWarning, "the disk fills up; add space"));
+
+        sort(&mut problems);
+        let reasons: Vec<String> = group(&problems).into_iter().map(|it| it.reason).collect();
+        assert_eq!(
+            reasons,
+            ["the disk fills up", "no consumer, 300 times: q0, q1, q2, q3, q4 and others"]
+        );
+    }
+
+    #[test]
     fn a_line_of_the_health_gets_its_own_command_only_if_that_is_complete() {
         for (line, reason, advice, command) in [
-            ("node 2 is down: x; start it", "node 2 is down: x", "Start it.", STATUS_COMMAND),
+            ("node 2 is down: x; start it", "node 2 is down: x", "Start it.", ""),
             ("a; b; run: tercet cluster release", "a; b", "Run:", "tercet cluster release"),
             ("a; run: tercet recover --lost 2", "a", "Run:", "tercet recover --lost 2"),
-            ("a; run: tercet recover", "a", "Run: tercet recover.", STATUS_COMMAND),
-            ("no step", "no step", "", STATUS_COMMAND),
+            ("a; run: tercet recover", "a", "Run: tercet recover.", ""),
+            ("no step", "no step", "", ""),
         ] {
             let problem = from_line(ProblemKind::Degraded, line);
             assert_eq!(

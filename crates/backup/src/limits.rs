@@ -61,3 +61,5 @@ pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
 // An id has 32 bytes, a tag and a length.
 const _: () = assert!(MAX_KNOWN_CHUNKS * 34 < tercet_proto::limits::MAX_WIRE_BYTES);
+/// How often each node looks whether it shares the target directory with the others.
+pub(crate) const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(30);

@@ -41,7 +41,7 @@ impl BackupName {
         if name.choice == Choice::Latest {
             return Err(format!(
                 "all nodes must load the same backup, so name it by its number; to find that, run: \
-                 tercet backup restore {}@latest",
+                 tercet backup list {}",
                 name.location
             ));
         }

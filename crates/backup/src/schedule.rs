@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use futures::future::join;
 use parking_lot::Mutex;
 use tercet_proto::admin::v1::BackupStatus;
 use tokio::sync::oneshot;
@@ -17,7 +18,9 @@ use tokio::time::{Instant, sleep};
 use crate::create::{CreateOptions, create};
 use crate::error::BackupError;
 use crate::key::BackupKeys;
-use crate::limits::{RETRY_INTERVAL, SCHEDULE_POLL_INTERVAL, SWEEP_INTERVAL};
+use crate::limits::{
+    DIRECTORY_CHECK_INTERVAL, RETRY_INTERVAL, SCHEDULE_POLL_INTERVAL, SWEEP_INTERVAL,
+};
 use crate::manifest::Header;
 use crate::survey::Cluster;
 use crate::target::{Location, Target};
@@ -80,6 +83,7 @@ impl Scheduler {
             covers_app: schedule.covers_app,
             ..BackupStatus::default()
         }));
+        let directory_watch = watch_directory(schedule.location.clone(), Arc::clone(&status));
         let worker = Worker {
             schedule,
             keys,
@@ -94,7 +98,7 @@ impl Scheduler {
         std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
-                    () = Box::pin(worker.run()) => {}
+                    _ = Box::pin(join(worker.run(), directory_watch)) => {}
                     _ = stopped => {}
                 }
             });
@@ -106,6 +110,20 @@ impl Scheduler {
     #[must_use]
     pub fn status(&self) -> BackupStatus {
         self.status.lock().clone()
+    }
+}
+
+/// Keeps the id of a target directory in the status. A mount can fail at any boot, or come late.
+async fn watch_directory(location: Location, status: Arc<Mutex<BackupStatus>>) {
+    if !matches!(location, Location::Directory(_)) {
+        return;
+    }
+
+    loop {
+        // The next backup reports an error.
+        let id = async { Target::create(&location)?.id().await }.await;
+        status.lock().directory_id = id.unwrap_or(0);
+        sleep(DIRECTORY_CHECK_INTERVAL).await;
     }
 }
 

@@ -35,6 +35,8 @@ use crate::manifest::{Header, decode_header, manifest_path};
 const OLD_MANIFEST: &str = "manifest.json";
 /// The object with the value of [`Target::reusable_from`].
 const REUSABLE_FROM: &str = "reusable-from";
+/// The object with the value of [`Target::id`].
+const ID: &str = "id";
 /// The service of EC2 that is asked for credentials if no variable has them.
 const METADATA_HOST: &str = "169.254.169.254";
 
@@ -166,6 +168,14 @@ impl Target {
     #[must_use]
     pub fn name_of(&self, number: u64) -> String {
         format!("{self}@{number}")
+    }
+
+    /// A random number that the first caller stores. So nodes can tell whether they see the same directory.
+    pub(crate) async fn id(&self) -> Result<u64, BackupError> {
+        if let Err(BackupError::Damaged { .. }) = self.get(ID).await {
+            self.put(ID, rand::random::<u64>().to_string().into_bytes(), PutMode::Create).await?;
+        }
+        Ok(String::from_utf8_lossy(&self.get(ID).await?).parse().unwrap_or(0))
     }
 
     /// The lowest number of a backup whose chunks a new backup may use.

@@ -332,7 +332,7 @@ fn a_target_is_a_bucket_or_a_directory() {
 fn a_node_does_not_choose_the_latest_backup_by_itself() {
     assert!(BackupName::parse_fixed("s3://bucket/a@7").is_ok());
     let error = BackupName::parse_fixed("s3://bucket/a@latest").expect_err("it can change");
-    assert!(error.contains("tercet backup restore s3://bucket/a@latest"), "{error}");
+    assert!(error.contains("tercet backup list s3://bucket/a"), "{error}");
 }
 
 #[test]

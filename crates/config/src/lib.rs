@@ -4,8 +4,11 @@
 //! The settings are defined once, as flags. Those of the file are appended to the command line, so
 //! that they pass the same checks.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
@@ -14,6 +17,8 @@ use toml::{Table, Value};
 
 /// The default HTTP port is the gRPC port plus this.
 const HTTP_PORT_OFFSET: u16 = 100;
+
+static IN_EFFECT: OnceLock<BTreeMap<String, String>> = OnceLock::new();
 
 /// Why the settings cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -76,7 +81,34 @@ pub fn parse<C: Parser>(
     flags.extend(from_file.map_err(|error| command.error(ErrorKind::InvalidValue, error))?);
     let addresses = default_addresses(&command.try_get_matches_from_mut(&flags)?);
     flags.extend(addresses.map_err(|error| command.error(ErrorKind::InvalidValue, error))?);
-    C::from_arg_matches(&command.try_get_matches_from_mut(&flags)?)
+
+    let matches = command.try_get_matches_from_mut(&flags)?;
+    IN_EFFECT.get_or_init(|| values_of(&command, &matches));
+    C::from_arg_matches(&matches)
+}
+
+/// Ends a run with `--check`. Call it before any file is created, because root runs the check.
+#[must_use]
+pub fn report_check(problem: Option<String>) -> ExitCode {
+    match problem {
+        Some(problem) => clap::Error::raw(ErrorKind::InvalidValue, problem + "\n").exit(),
+        None => ExitCode::SUCCESS,
+    }
+}
+
+/// The settings that this process has read with [`parse`], by the names of their flags, with the defaults.
+#[must_use]
+pub fn settings_in_effect() -> BTreeMap<String, String> {
+    IN_EFFECT.get().cloned().unwrap_or_default()
+}
+
+fn values_of(command: &Command, matches: &ArgMatches) -> BTreeMap<String, String> {
+    let settings = command.get_arguments().filter(|arg| !arg.is_hide_set()).filter_map(|arg| {
+        let values = matches.try_get_raw(arg.get_id().as_str()).ok()??;
+        let values: Vec<_> = values.map(|value| value.to_string_lossy()).collect();
+        Some((arg.get_long()?.to_owned(), values.join(",")))
+    });
+    settings.collect()
 }
 
 /// The settings of the file as flags, except those that are in `given`.

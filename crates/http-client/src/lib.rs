@@ -32,6 +32,17 @@ pub fn builder(authorities: &[PathBuf]) -> Result<ClientBuilder, String> {
     Ok(builder.proxy(proxy.no_proxy(NoProxy::from_string(&exceptions))))
 }
 
+/// A client that only looks whether a server works; see [`tercet_tls::probe_client_config`]. It uses no proxy, and a
+/// new connection for each request. It offers `protocol` in the handshake, such as "h2".
+///
+/// Errors: TLS cannot be set up.
+pub fn probe_builder(protocol: &str) -> Result<ClientBuilder, String> {
+    let mut tls = tercet_tls::probe_client_config()?;
+    tls.alpn_protocols = vec![protocol.into()];
+    let builder = Client::builder().use_preconfigured_tls(tls).redirect(Policy::none());
+    Ok(builder.no_proxy().pool_max_idle_per_host(0))
+}
+
 fn variable(name: &str) -> Option<String> {
     let spellings = [name.to_owned(), name.to_ascii_lowercase()];
     spellings.iter().filter_map(|name| std::env::var(name).ok()).find(|value| !value.is_empty())
@@ -49,19 +60,16 @@ pub async fn fetch(request: RequestBuilder, max_bytes: usize) -> Result<Response
     Ok(Response::from_parts(head, body.to_bytes()))
 }
 
-/// Connects to the server of a URL as a client of [`builder`] would, and sends nothing.
+/// Connects to the server of a URL as a client of `builder` would, and sends nothing.
 ///
 /// Errors: as for [`fetch`].
-pub async fn probe(url: &str, authorities: &[PathBuf]) -> Result<(), String> {
+pub async fn probe(url: &str, builder: ClientBuilder) -> Result<(), String> {
     const CONNECTED: &str = "the probe has connected";
 
     // The library has no call for this. So its connector fails where it would have succeeded.
     let hang_up =
         MapResultLayer::new(|opened: Result<_, BoxError>| opened.and(Err(CONNECTED.into())));
-    let client = builder(authorities)?
-        .connector_layer(hang_up)
-        .build()
-        .map_err(|error| error.to_string())?;
+    let client = builder.connector_layer(hang_up).build().map_err(|error| error.to_string())?;
 
     match fetch(client.get(url), 0).await {
         Err(reason) if !reason.ends_with(CONNECTED) => Err(reason),

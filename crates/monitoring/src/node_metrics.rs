@@ -12,7 +12,9 @@ use tercet_machine::ShardId;
 use tercet_net::{Acceptor, TlsIdentity};
 use tercet_proto::admin::v1::Problem;
 use tercet_replica::{FsyncDurations, RaftNode, Role, ShardStatus};
-use tercet_telemetry::{Labels, MetricsPage, failed_authentications, seconds, span_counts};
+use tercet_telemetry::{
+    Labels, MetricsPage, failed_authentications, failed_calls, seconds, span_counts,
+};
 
 /// The label `shard`.
 #[must_use]
@@ -40,6 +42,7 @@ pub fn add_node_metrics(
     page.counter("peer_bytes", help, traffic.bytes.load(Ordering::Relaxed));
     let help = "Calls and sign-ins with a missing, wrong or expired credential";
     page.counter("authentication_failures", help, failed_authentications());
+    page.counter("failed_calls", "Calls that have failed by a fault of the server", failed_calls());
     add_tls(page, identity, listeners);
     if let Some(spans) = span_counts() {
         page.gauge("trace_spans_pending", "Spans that wait for export", spans.pending);

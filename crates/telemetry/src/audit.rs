@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 /// The target of the events in `tracing`.
 pub(crate) const TARGET: &str = "audit";
 /// The texts of failures and of repeats are shortened to this length.
-const MAX_TEXT_BYTES: usize = 1_024;
+pub(crate) const MAX_TEXT_BYTES: usize = 1_024;
 /// That for the details of a change or a read. It is above all that a valid request has.
 const MAX_DETAILS_BYTES: usize = 1024 * 1024;
 const WINDOW: Duration = Duration::from_secs(60);
@@ -37,7 +37,7 @@ pub fn failed_authentications() -> u64 {
 }
 
 /// Says so if it cuts anything. The hash keeps different texts different.
-fn shorten(text: &mut String, max_bytes: usize) {
+pub(crate) fn shorten(text: &mut String, max_bytes: usize) {
     if text.len() <= max_bytes {
         return;
     }

@@ -18,9 +18,9 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer, Registry};
 
-use crate::audit;
 use crate::exporter::{SCOPE, tracer_provider};
 use crate::log_writer::LogWriter;
+use crate::{audit, journald};
 
 /// Used if `RUST_LOG` is not set, empty or invalid.
 const DEFAULT_FILTER: &str = "info,openraft=error";
@@ -194,16 +194,16 @@ where
 {
     let layer = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(false);
     match format {
-        LogFormat::Text => layer.map_event_format(SkipStopErrors).boxed(),
-        LogFormat::Json => layer.json().map_event_format(SkipStopErrors).boxed(),
+        LogFormat::Text => layer.map_event_format(LineFormat).boxed(),
+        LogFormat::Json => layer.json().map_event_format(LineFormat).boxed(),
     }
 }
 
-/// A format that writes nothing for the events that [`is_stop_error`] selects. `RUST_LOG` cannot
+/// A format that adds the priority for journald. It writes nothing for the events that [`is_stop_error`] selects. `RUST_LOG` cannot
 /// select them, because their modules also log real errors.
-struct SkipStopErrors<F>(F);
+struct LineFormat<F>(F);
 
-impl<S, N, F> FormatEvent<S, N> for SkipStopErrors<F>
+impl<S, N, F> FormatEvent<S, N> for LineFormat<F>
 where
     S: Subscriber + for<'span> LookupSpan<'span>,
     N: for<'writer> FormatFields<'writer> + 'static,
@@ -212,10 +212,15 @@ where
     fn format_event(
         &self,
         context: &FmtContext<'_, S, N>,
-        writer: Writer<'_>,
+        mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        if is_stop_error(event) { Ok(()) } else { self.0.format_event(context, writer, event) }
+        if is_stop_error(event) {
+            return Ok(());
+        }
+
+        writer.write_str(journald::prefix(*event.metadata().level()))?;
+        self.0.format_event(context, writer, event)
     }
 }
 

@@ -20,4 +20,4 @@ pub use error::TlsError;
 pub use handshake::{HANDSHAKE_TIMEOUT, describe};
 pub use limits::CERT_CHECK_INTERVAL;
 pub use protocol::Protocol;
-pub use web::{check_web_certificate, system_authorities, web_client_config};
+pub use web::{check_web_certificate, probe_client_config, system_authorities, web_client_config};

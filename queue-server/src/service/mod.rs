@@ -79,6 +79,7 @@ pub(crate) use self::calls::operations::ServiceOperation;
 pub(crate) use self::cluster::data_keys::{DataKeyKeeper, WrongClusterKey};
 pub(crate) use self::cluster::nodes::ClusterPlacement;
 pub(crate) use self::cluster::nodes::{change_member, cluster_placement, overview, statuses};
+pub(crate) use self::cluster::problems::log_problems;
 pub(crate) use self::cluster::quotas::quota_statuses;
 pub(crate) use self::convert::{MessageControls, SettleRequest, Settlement};
 pub(crate) use self::error::{
@@ -88,7 +89,7 @@ pub(crate) use self::leader::leader_call::LeaderCall;
 pub(crate) use self::messages::notifications::{NotificationReader, wrap_in_notifications};
 pub(crate) use self::messages::receive::{ReplyBudget, Undelivered, undo_receives};
 pub(crate) use self::messages::schedules::run_schedules;
-pub(crate) use self::parts::load_shedding::{CallClass, CountedCall, OVERLOADED};
+pub(crate) use self::parts::load_shedding::{CallClass, OVERLOADED};
 pub(crate) use self::parts::quotas::Quotas;
 pub(crate) use self::parts::quotas::monitor::QuotaMonitor;
 pub(crate) use self::parts::tick_turns::take_teams_in_turn;

@@ -10,6 +10,7 @@ use crate::node::Node;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::metrics::request_durations::RequestDurations;
 use crate::service::parts::duplicates::Duplicates;
+use crate::service::parts::leaderless_shards::LeaderlessShards;
 use crate::service::parts::load_shedding::LoadShedder;
 use crate::service::parts::matchers::Matchers;
 use crate::service::parts::mergers::Mergers;
@@ -41,6 +42,7 @@ struct Parts {
     mergers: Mergers,
     matchers: Matchers,
     name_locks: NameLocks,
+    leaderless_shards: LeaderlessShards,
     reached_limits: ReachedLimits,
     problem_list: Mutex<ProblemList>,
     shard_scans: ShardScans,
@@ -60,6 +62,7 @@ impl QueueService {
             resets: Resets::default(),
             name_locks: NameLocks::default(),
             matchers: Matchers::new(Arc::clone(&node.pool)),
+            leaderless_shards: LeaderlessShards::default(),
             reached_limits: ReachedLimits::default(),
             problem_list: Mutex::default(),
             shard_scans: ShardScans::default(),
@@ -149,6 +152,10 @@ impl QueueService {
 
     pub(super) fn shard_scans(&self) -> &ShardScans {
         &self.parts.shard_scans
+    }
+
+    pub(super) fn leaderless_shards(&self) -> &LeaderlessShards {
+        &self.parts.leaderless_shards
     }
 
     pub(super) fn reached_limits(&self) -> &ReachedLimits {

@@ -1,19 +1,22 @@
 //! The status of this node, and the health of the cluster from the statuses of all nodes.
 
+use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use tercet_admin::health::{HealthReport, UNREACHABLE};
+use tercet_admin::problem_list;
 use tercet_machine::ShardId;
+use tercet_monitoring::{PROBLEM_LOG_INTERVAL, ProblemLog, PublicAddress};
 use tercet_net::TlsIdentity;
 use tercet_proto::Message as _;
 use tercet_proto::admin::v1::{ShardKind, StatusReply};
 use tercet_proto::limits::HEALTH_STATUS_TIMEOUT;
 use tercet_replica::{Leader, RaftNode};
 
+use crate::app::App;
 use crate::set::Set;
 use crate::sets::PeerCall;
-use crate::sets::Sets;
 use crate::sets::is_packet_shard;
 
 /// Payment nodes are named a1, a2 and so on, to distinguish them from queue nodes.
@@ -31,19 +34,16 @@ pub(crate) struct OpenedNode {
 /// It is empty until the shards are open.
 pub(crate) type OpenedCell = Arc<OnceLock<OpenedNode>>;
 
-/// The status of this node. It has no `sets` while it starts.
-pub(crate) fn status(
-    replica: &RaftNode,
-    identity: &TlsIdentity,
-    sets: Option<&Sets>,
-) -> StatusReply {
+/// The status of this node. It has no `app` while it starts.
+pub(crate) fn status(replica: &RaftNode, identity: &TlsIdentity, app: Option<&App>) -> StatusReply {
     let kind = |shard: ShardId| match shard {
         ShardId::DIRECTORY => ShardKind::Directory,
         _ if is_packet_shard(shard) => ShardKind::Packets,
         _ => ShardKind::Ledger,
     };
-    let served = sets.map(Sets::all_local::<Set>).unwrap_or_default();
+    let served = app.map(|app| app.sets.all_local::<Set>()).unwrap_or_default();
     StatusReply {
+        public_addresses: app.map(|app| app.address_probes.results()).unwrap_or_default(),
         lacks_queue: served.iter().any(|set| set.queues.is_unanswered()),
         has_other_backup: served.iter().any(|set| set.queues.has_other_backup()),
         undeliverable_credits: served.iter().map(|set| set.tenpay.suspended.undeliverable()).sum(),
@@ -65,4 +65,19 @@ pub(crate) async fn cluster_health(replica: &RaftNode) -> HealthReport {
     let mut report = HealthReport::default();
     report.add_nodes("", &states);
     report
+}
+
+/// Probes the address of the phones, and logs the problems of the cluster.
+pub(crate) async fn monitor(app: Arc<App>) -> Infallible {
+    let addresses = app.config.origin.iter().map(|origin| PublicAddress::Http(origin.url.clone()));
+    let probes = app.address_probes.clone().run(addresses.collect(), app.config.data.clone());
+    join(log_problems(&app.replica), probes).await.0
+}
+
+async fn log_problems(replica: &RaftNode) -> Infallible {
+    let mut log = ProblemLog::default();
+    loop {
+        tokio::time::sleep(PROBLEM_LOG_INTERVAL).await;
+        log.update(&problem_list::of_cluster(&cluster_health(replica).await));
+    }
 }

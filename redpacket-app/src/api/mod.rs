@@ -7,6 +7,7 @@
 mod audit_log;
 mod authentication;
 mod errors;
+mod failed_calls;
 mod fields;
 mod forwarding;
 pub(crate) mod grpc;

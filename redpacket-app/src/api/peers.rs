@@ -50,8 +50,8 @@ impl PeerService {
         let (call, body) = PeerCall::decode(message)?;
         match call {
             PeerCall::Status => {
-                let sets = self.app_cell.get().map(|app| &*app.sets);
-                Some(health::status(&self.replica, &self.identity, sets).encode_to_vec().into())
+                let app = self.app_cell.get().map(Arc::as_ref);
+                Some(health::status(&self.replica, &self.identity, app).encode_to_vec().into())
             }
             PeerCall::Set => {
                 let app = self.app_cell.get()?;

@@ -23,6 +23,7 @@ const SCRIPTS: &[&str] = &[
     "tests/deploy/artifacts",
     "tests/fuzz/run",
     "tests/cmq/venv",
+    "tests/deploy/hosts",
     "tests/deploy/install-guide",
     "tests/examples/build",
     "tests/macos",
@@ -32,6 +33,8 @@ const SCRIPTS: &[&str] = &[
     "tests/sqs/tofu/install",
     "tests/sqs/tofu/run",
 ];
+
+const RUNBOOKS: &str = "file:///usr/share/doc/tercet/docs/runbooks";
 
 #[test]
 fn shellcheck_accepts_the_scripts() {
@@ -84,7 +87,9 @@ fn promtool_accepts_the_alerts_and_queues_are_counted_once() {
     let visible_panel =
         panels.iter().find(|panel| panel["title"] == "Visible").expect("the panel exists");
     let series = |labels: &str, values: &str| {
-        let series = format!("tercet_queue_messages_visible{{queue=\"orders\",{labels}}}");
+        let series = format!(
+            "tercet_queue_messages_visible{{cluster=\"$cluster\",queue=\"orders\",{labels}}}"
+        );
         json!({ "series": series, "values": values })
     };
     // The queue has two replicas, and they differ.
@@ -111,17 +116,18 @@ fn an_alert_names_each_quota_that_is_nearly_used_up() {
         ("open-*", "a", 1_000, None),
     ] {
         let series = |name: &str, value: u32| {
-            let labels = format!(r#"quota="{quota}",resource="queues",instance="{node}""#);
+            let labels =
+                format!(r#"cluster="prod",quota="{quota}",resource="queues",instance="{node}""#);
             json!({ "series": format!("{name}{{{labels}}}"), "values": format!("{value}x10") })
         };
         input.push(series("tercet_quota_used", used));
         input.extend(limit.map(|limit| series("tercet_quota_limit", limit)));
     }
     let summary =
-        "90% of the limit for queues of the quota full-* is in use. Run `tercet quota list`.";
+        "prod: 90% of the limit for queues of the quota full-* is in use. Run `tercet quota list`.";
     let alert = json!({
-        "exp_labels": { "severity": "warning", "quota": "full-*", "resource": "queues" },
-        "exp_annotations": { "summary": summary },
+        "exp_labels": { "cluster": "prod", "severity": "warning", "quota": "full-*", "resource": "queues" },
+        "exp_annotations": { "summary": summary, "runbook_url": format!("{RUNBOOKS}/limits.md#a-quota-is-nearly-used-up") },
     });
     let case =
         json!({ "alertname": "TercetQuotaNearLimit", "eval_time": "6m", "exp_alerts": [alert] });
@@ -130,9 +136,58 @@ fn an_alert_names_each_quota_that_is_nearly_used_up() {
     );
 }
 
+#[test]
+fn an_outage_pages_within_two_minutes_and_a_failover_does_not() {
+    // The values come every ten seconds, and change after a minute. The cluster `staging` stays as it was.
+    for (metric, usual, later, alert) in [
+        (r#"up{job="tercet-queue","#, 1, "0x20", Some("TercetSilent")),
+        (r#"up{job="tercet-app","#, 1, "stale", Some("TercetAppSilent")),
+        (r#"up{job="tercet-load-balancer","#, 1, "0x20", Some("TercetLoadBalancerDown")),
+        ("tercet_failed_calls_total{", 0, "5+5x20", Some("TercetCallsFailing")),
+        ("tercet_failed_calls_total{", 0, "500x20", None),
+        ("tercet_requests_shed_total{", 0, "1000+1000x20", Some("TercetOverloaded")),
+        ("tercet_backup_age_seconds{", 5, "stale", Some("TercetBackupsEnded")),
+    ] {
+        let input = json!([
+            { "series": format!(r#"{metric}cluster="prod"}}"#), "values": format!("{usual}x5 {later}") },
+            { "series": format!(r#"{metric}cluster="staging"}}"#), "values": format!("{usual}x30") },
+            { "series": r#"tercet_cluster_health{cluster="prod"}"#, "values": "0x30" },
+        ]);
+        let page = alert.map(
+            |it| json!({ "labels": format!(r#"{{alertname="{it}",cluster="prod"}}"#), "value": 1 }),
+        );
+        let pages = r#"max by (alertname, cluster) (max_over_time(ALERTS{alertstate="firing",severity="critical"}[3m]))"#;
+        let case =
+            json!({ "expr": pages, "eval_time": "170s", "exp_samples": Vec::from_iter(page) });
+        run_promtool_test(
+            &json!({ "interval": "10s", "input_series": input, "promql_expr_test": [case] }),
+        );
+    }
+}
+
+#[test]
+fn each_alert_links_to_its_runbook() {
+    let alerts: Value = serde_json::from_str(&read("deploy/grafana/alerts.json")).expect("JSON");
+    let groups = alerts["groups"].as_array().expect("groups of rules");
+    for rule in groups.iter().flat_map(|group| group["rules"].as_array().expect("rules")) {
+        let link = rule["annotations"]["runbook_url"]
+            .as_str()
+            .expect("a link")
+            .replace(RUNBOOKS, "docs/runbooks");
+        let (page, section) = link.split_once('#').unwrap_or((&link, ""));
+        let text = read(page).to_lowercase().replace(' ', "-");
+
+        assert!(section.contains("$labels") || text.contains(&format!("#-{section}")), "{link}");
+        let name = rule["alert"].as_str().expect("a name").to_lowercase();
+        assert!(
+            text.contains(&name) || text.contains(&name.replace("app", "")),
+            "{page} lacks {name}"
+        );
+    }
+}
+
 fn run_promtool_test(test: &Value) {
-    let tests =
-        json!({ "rule_files": [root().join("deploy/grafana/alerts.json")], "tests": [test] });
+    let tests = json!({ "rule_files": [root().join("deploy/grafana/alerts.json")], "evaluation_interval": "10s", "tests": [test] });
     let folder = tempfile::tempdir().expect("create a temporary directory");
     let file = folder.path().join("tests.json");
     std::fs::write(&file, tests.to_string()).expect("write the tests");

@@ -74,7 +74,7 @@ fn the_debian_package_is_complete() {
     run_ok(Command::new("dpkg-deb").arg("--control").arg(&package).arg(&scripts));
     check_licences(&install_root.join("usr"));
 
-    for script in ["postinst", "prerm"] {
+    for script in ["postinst", "prerm", "postrm"] {
         lint("shellcheck", &[scripts.join(script).to_str().expect("UTF-8")]);
     }
     // The maintainers have no mail address yet, and lintian reports that.

@@ -41,7 +41,7 @@ fn a_change_names_its_cluster_and_spares_a_protected_one() {
             ),
             ("queue send arn:aws:sqs:us-east-1:000000000000:orders kept", true, "cluster: prod"),
             ("queue purge orders", false, "[prod] Delete all messages of queue orders?"),
-            ("node remove 1", false, "[prod] Remove node 1?"),
+            ("node remove 1", false, "[prod] Remove node 1 for good?"),
             ("queue receive http://127.0.0.1:1/0/orders --ack", false, "may be another cluster"),
             (&format!("queue delete {url} --yes"), false, "the URL names queue-lb"),
             (
@@ -68,8 +68,8 @@ fn a_change_names_its_cluster_and_spares_a_protected_one() {
             (&save.replace("prod", "staging"), true, "saved"),
             ("queue pause orders --context staging", true, "cluster: staging"),
             (
-                "cluster problems --context staging",
-                false,
+                "cluster status --context staging",
+                true,
                 "tercet --context staging queue resume orders",
             ),
             ("queue peek gone --context staging", false, ": tercet --context staging queue create"),

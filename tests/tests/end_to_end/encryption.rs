@@ -58,7 +58,7 @@ fn store_marks(cluster: &LocalCluster) {
         r#"topic publish news {"kg":1,"classified":1} {"kg":2,"classified":2} --attribute a=classified"#,
         "queue send kept classified-old --attribute classified=classified",
         "queue send kept classified-late --delay 10m",
-        "queue send ordered.fifo classified --message-group-id g --dedup-id 1",
+        "queue send ordered.fifo classified --group g --dedup-id 1",
         "queue send failing classified-dead",
         "queue receive failing --visibility-timeout 1s",
         "schedule create copies report --cron @yearly --body classified-report",
@@ -134,7 +134,7 @@ fn restore_with_the_former_key(backup: &Path, key_file: &Path) {
         !refusing.wait_for_exit() && refusing.log().contains("it is the cluster key of that time")
     );
 
-    // As `tercet backup restore` says.
+    // As docs/operate/backup.md says.
     let restored = LocalCluster::empty();
     write_keys(&restored.path().join("cluster.key"), &[OLD_KEY, NEW_KEY]);
     let source = backup.display().to_string();

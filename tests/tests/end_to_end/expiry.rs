@@ -7,7 +7,7 @@ use crate::least_privilege::{Team, start_with};
 use crate::teams::{operate_line, wait_until};
 
 fn problems(node: &SingleNode) -> String {
-    output_text(&node.run(&["cluster", "problems"], Some(&node.operator_key())))
+    output_text(&node.run(&["cluster", "status"], Some(&node.operator_key())))
 }
 
 #[test]

@@ -204,7 +204,7 @@ fn the_dry_run_of_a_redrive_prints_its_count() {
 fn health_warns_of_an_issuer_whose_keys_cannot_be_read() {
     let node = SingleNode::with_keys(&["--oidc-issuer=http://127.0.0.1:9"]).wait_until_ready();
     let warning = "cannot read the keys of the issuer http://127.0.0.1:9";
-    wait_until("health warns", || operate_line(&node, "cluster health").contains(warning));
+    wait_until("health warns", || operate_line(&node, "cluster status").contains(warning));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -330,15 +330,15 @@ fn only_who_may_manage_a_queue_finds_watches_or_clears_its_messages() {
     let node = start_with(&["queue create a-jobs", "queue create b-jobs"]);
     let a = Team::new(&node, &["a-*=manage", "b-*=operate,send,receive"]);
     let [own, other] = ["a-jobs", "b-jobs"].map(|queue| {
-        let sent = read_json(&node, &format!("queue send {queue} secret --message-group-id acme"));
+        let sent = read_json(&node, &format!("queue send {queue} secret --group acme"));
         sent["ids"][0].as_str().expect("an id").to_owned()
     });
     assert!(a.run(&format!("message show {own}")).contains("a-jobs"));
     a.is_refused(&format!("message show {other}"), "is in no queue that you may manage");
     assert!(operate_line(&node, &format!("message show {other}")).contains("b-jobs"));
     a.is_refused("queue tail b-jobs -f", "manage");
-    a.is_refused("message delete b-jobs --tenant acme --yes", "manage");
-    a.run("message delete a-jobs --tenant acme --yes");
+    a.is_refused("message delete b-jobs --group acme --yes", "manage");
+    a.run("message delete a-jobs --group acme --yes");
     assert_eq!([visible(&node, "a-jobs"), visible(&node, "b-jobs")], [0, 1]);
 }
 

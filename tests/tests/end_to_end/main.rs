@@ -23,6 +23,7 @@ mod encryption;
 mod every_call;
 #[cfg(feature = "slow")]
 mod expiry;
+mod failed_calls;
 mod failing_disk;
 mod fixtures;
 mod flows;

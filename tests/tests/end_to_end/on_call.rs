@@ -80,7 +80,7 @@ fn a_poison_message_in_a_fifo_queue_is_found_and_freed() {
         "MessageDeduplicationId": "1",
     });
     let poison = operator.sqs("SendMessage", &send)["MessageId"].take();
-    let victims = operator.send("jobs.fifo second third --message-group-id acme");
+    let victims = operator.send("jobs.fifo second third --group acme");
     for timeout in ["0s", "0s", "1h"] {
         let line = format!("queue receive jobs.fifo --wait 30s --visibility-timeout {timeout}");
         let received = operator.json(&line);
@@ -151,7 +151,7 @@ fn dead_letters_are_explained_retried_and_redriven_by_an_attribute() {
 #[test]
 fn messages_are_moved_and_delayed_ones_are_cancelled() {
     let operator = Operator::start(&["work", "parked"]);
-    let moved = operator.send("work odd --message-group-id acme").remove(0);
+    let moved = operator.send("work odd --group acme").remove(0);
     let result = operator.text(&format!("message move work {moved} --to parked"));
     assert!(result.contains("moved to parked"), "{result}");
     let shown = operator.show("parked", &moved);
@@ -189,17 +189,17 @@ fn a_send_of_several_messages_prints_the_ids_that_it_stores() {
 fn a_paused_queue_or_tenant_gets_no_deliveries() {
     let operator = Operator::start(&["work"]);
     operator.text("queue update work --tenant-limits acme:max-in-flight=2");
-    let id = operator.send("work of-acme --message-group-id acme").remove(0);
+    let id = operator.send("work of-acme --group acme").remove(0);
     operator.text("queue pause work");
-    operator.text("queue pause work --tenant acme");
-    operator.send("work of-other --message-group-id other");
+    operator.text("queue pause work --group acme");
+    operator.send("work of-other --group other");
     assert_eq!(operator.run("queue receive work").0, Some(1));
     assert_eq!(operator.json("queue inspect work")["waits"][0]["reason"], "paused");
 
     assert!(operator.text("queue resume work").contains("\"acme\" is still paused"));
     assert_eq!(operator.consume("work"), "of-other");
     assert_eq!(operator.show("work", &id)["wait"]["text"], "the tenant is paused");
-    operator.text("queue resume work --tenant acme");
+    operator.text("queue resume work --group acme");
     assert_eq!(operator.consume("work"), "of-acme");
     let limits = &operator.json("queue describe work")["tenant_limits"];
     assert_eq!(*limits, json!({"acme": "max-in-flight=2"}));
@@ -257,7 +257,7 @@ fn limits_and_schedules_are_applied_and_exported_and_pauses_stay() {
     assert_eq!(copy.text("export"), exported);
 
     operator.text("queue pause work");
-    operator.text("queue pause work --tenant acme");
+    operator.text("queue pause work --group acme");
     for file in [file, exported_file] {
         let plan = operator.text(&format!("apply -f {file} --dry-run --prune"));
         let kept = "queue work keeps an operator's overrides: paused=true, acme: paused=true";
@@ -336,20 +336,20 @@ fn all_messages_of_a_tenant_are_moved_or_deleted_by_one_command() {
     let visible = |queue: &str| operator.json(&format!("queue describe {queue}"))["visible"].take();
     for queue in ["work", "work.fifo"] {
         for tenant in ["noisy", "gone", "quiet"] {
-            operator.send(&format!("{queue} {}--message-group-id {tenant}", "job ".repeat(300)));
+            operator.send(&format!("{queue} {}--group {tenant}", "job ".repeat(300)));
         }
     }
-    assert_eq!(operator.json("message delete work --tenant gone --dry-run")["matched"], 300);
+    assert_eq!(operator.json("message delete work --group gone --dry-run")["matched"], 300);
     assert_eq!(operator.json("queue redrive status work")["dry_run"], true);
-    assert_ne!(operator.run("message delete work --tenant gone").0, Some(0), "it asks first");
-    assert_ne!(operator.run("message move work --tenant noisy --to missing").0, Some(0));
-    assert_ne!(operator.run("message move work --tenant noisy --to work.fifo").0, Some(0));
+    assert_ne!(operator.run("message delete work --group gone").0, Some(0), "it asks first");
+    assert_ne!(operator.run("message move work --group noisy --to missing").0, Some(0));
+    assert_ne!(operator.run("message move work --group noisy --to work.fifo").0, Some(0));
     assert_eq!(visible("work"), 900);
 
-    let moved = operator.text("message move work --tenant noisy --to parked");
+    let moved = operator.text("message move work --group noisy --to parked");
     assert!(moved.contains("300 messages of tenant noisy moved to parked"), "{moved}");
     for queue in ["work", "work.fifo"] {
-        let deleted = operator.json(&format!("message delete {queue} --tenant gone --yes"));
+        let deleted = operator.json(&format!("message delete {queue} --group gone --yes"));
         assert_eq!(deleted["deleted"], 300, "{queue}");
     }
     assert_eq!(["work", "parked", "work.fifo"].map(visible), [300, 300, 600]);

@@ -65,15 +65,15 @@ async fn adding_replacing_and_restarting_nodes_under_load_loses_nothing() {
     run_blocking(&cluster, &["node", "add"]).await;
     run_blocking(&cluster, &["node", "add"]).await;
     assert_eq!(node_names(&cluster), ["1", "2", "3", "4", "5"]);
-    run_blocking(&cluster, &["cluster", "health"]).await;
+    run_blocking(&cluster, &["cluster", "status"]).await;
     traffic.check_gap("two nodes added", &mut since).await;
 
     run_blocking(&cluster, &["dev", "kill", "2"]).await;
-    assert!(!cluster.run(&["cluster", "health"]).status.success(), "healthy despite a dead node");
+    assert!(!cluster.run(&["cluster", "status"]).status.success(), "healthy despite a dead node");
     traffic.check_gap("node killed", &mut since).await;
     run_blocking(&cluster, &["node", "replace", "2", "--yes"]).await;
     assert_eq!(node_names(&cluster), ["1", "3", "4", "5", "6"]);
-    run_blocking(&cluster, &["cluster", "health"]).await;
+    run_blocking(&cluster, &["cluster", "status"]).await;
     traffic.check_gap("node replaced", &mut since).await;
 
     run_blocking(&cluster, &["shard", "rebalance"]).await;
@@ -297,7 +297,7 @@ async fn queue_topic_and_cluster_commands_work() {
     let file = cluster.cluster_file();
     let address = file["queue"][1]["grpc"].as_str().expect("address");
     let remote = std::process::Command::new(binary("tercet"))
-        .args(["cluster", "health", "--server", address])
+        .args(["cluster", "status", "--server", address])
         .output();
     let remote = remote.expect("run tercet");
     assert!(remote.status.success(), "{}", String::from_utf8_lossy(&remote.stdout));

@@ -128,7 +128,8 @@ fn admin_methods() -> Vec<MethodCase> {
         "StateHash" "" StateHashRequest::default();
         "OutboxStatus" "v" OutboxStatusRequest {};
         "Queues" "v" QueuesRequest {};
-        "ListProblems" "srmovup" tercet_proto::admin::v1::ListProblemsRequest {};
+        "ListProblems" "srmovup" tercet_proto::admin::v1::ListProblemsRequest::default();
+        "GetSettings" "v" tercet_proto::admin::v1::GetSettingsRequest {};
 
         ["admin.v1.Members"]
         "AddShard" "" tercet_proto::admin::v1::AddShardRequest::default();

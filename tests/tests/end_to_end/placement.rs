@@ -140,7 +140,7 @@ async fn five_nodes_keep_three_replicas_per_shard_and_each_serves_all_queues() {
         5,
         "a node has no replica: {replicas:?}"
     );
-    run_blocking(&cluster, &["cluster", "health"]).await;
+    run_blocking(&cluster, &["cluster", "status"]).await;
 
     let file = cluster.cluster_file();
     let nodes = file["queue"].as_array().expect("list of nodes");
@@ -288,7 +288,7 @@ async fn shards_are_added_under_load_take_busy_queues_and_survive_a_zone() {
             (1..=6).all(|node| has_files(*shard, &node) == voters.contains(&node.to_string()))
         })
     });
-    assert!(!cluster.run_ok(&["cluster", "health"]).contains("zone"));
+    assert!(!cluster.run_ok(&["cluster", "status"]).contains("zone"));
 
     // Zone z1 has both leaders. Its replicas are not replaced, because that would crowd another.
     let replicas = voters_by_shard(&cluster);
@@ -317,7 +317,7 @@ fn a_cluster_grows_past_sixteen_shards_and_warns_if_a_zone_has_a_majority() {
     let cluster = LocalCluster::empty();
     cluster.run_ok(&["dev", "up", "--zones", "2", "--queue-shards", "16"]);
     cluster.run_ok(&["shard", "add"]);
-    let health = cluster.run_ok(&["cluster", "health", "--wait", "30s"]);
+    let health = cluster.run_ok(&["cluster", "status", "--wait", "30s"]);
     assert!(health.contains("queue shard 17: zone z1 holds a majority"), "{health}");
 }
 
@@ -329,7 +329,7 @@ fn a_change_of_the_nodes_that_gives_a_zone_a_majority_has_to_be_forced() {
     // Nodes 1 and 4 are in zone z1.
     cluster.run_ok(&["node", "add", "--standby"]);
     let (before, address) = (voters_by_shard(&cluster), cluster.queue_addresses().remove(3));
-    let replace = ["node", "replace", "2", "--name", "4", "--address", &address, "--yes"];
+    let replace = ["node", "replace", "2", "--address", &address, "--yes"];
     for command in [&["node", "remove", "2", "--yes"][..], &replace] {
         let output = cluster.run(command);
         let text = output_text(&output);
@@ -338,7 +338,7 @@ fn a_change_of_the_nodes_that_gives_a_zone_a_majority_has_to_be_forced() {
     }
     cluster.run_ok(&[&replace[..], &["--force"]].concat());
     assert!(voters_by_shard(&cluster)[&1].iter().eq(["1", "3", "4"]));
-    let health = output_text(&cluster.run(&["cluster", "health"]));
+    let health = output_text(&cluster.run(&["cluster", "status"]));
     assert!(health.contains("zone z1 holds a majority") && !health.contains("node 2"), "{health}");
 }
 

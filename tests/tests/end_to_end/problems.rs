@@ -1,4 +1,4 @@
-//! Causes each kind of problem, sees it in the console, in `tercet cluster problems` and as a firing
+//! Causes each kind of problem, sees it in the console, in `tercet cluster status` and as a firing
 //! alert, runs the command that it names, and sees it go away.
 
 use std::collections::BTreeSet;
@@ -21,8 +21,9 @@ use crate::fixtures::issue_certificate;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const LOCAL_KEY: &str = "AKIDlocal:local";
 const METRICS_TOKEN: &str = "a-token-of-at-least-thirty-two-bytes";
-/// The kinds that need a cluster. A test server shows all others.
-const KINDS_OF_NODES: [&str; 4] = ["expiring", "cluster_warning", "degraded", "unavailable"];
+/// The kinds that need a cluster. A test server shows all others. `tests/operations` causes `unreachable`.
+const KINDS_OF_NODES: [&str; 5] =
+    ["unreachable", "expiring", "cluster_warning", "degraded", "unavailable"];
 
 /// The kind of a problem, and its queue or topic.
 type Listed = BTreeSet<(String, String)>;
@@ -110,15 +111,18 @@ impl Observer {
         let expected: Listed = expected.iter().map(|(a, b)| ((*a).into(), (*b).into())).collect();
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let output = self.run("cluster problems -o json");
-            let printed: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            let output = self.run("cluster status -o json");
+            let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            let printed = status["problems"].clone();
             let console = self.console(&self.key);
             let series = self.scrape(&self.url);
             let problems = console.as_array().expect("a list");
             let is_scraped = series.len() == problems.len() + 1
                 && problems.iter().all(|it| series.concat().contains(text(it, "reason")));
             if listed(&printed) == expected && listed(&console) == expected && is_scraped {
-                assert_eq!(output.status.code(), Some((!expected.is_empty()).into()));
+                let is_fine =
+                    status["health"] == "healthy" && !printed.to_string().contains(r#""critical""#);
+                assert_eq!(output.status.success(), is_fine);
                 // Only `tests/run --all` installs promtool.
                 #[cfg(feature = "slow")]
                 check_alerts("Tercet", &series, problems);
@@ -137,7 +141,7 @@ impl Observer {
     #[track_caller]
     fn take_next_steps(&self, problems: &[Value]) {
         let commands: BTreeSet<&str> = problems.iter().map(|it| text(it, "command")).collect();
-        for command in commands {
+        for command in commands.into_iter().filter(|command| !command.is_empty()) {
             let output = self.paste(command.strip_prefix("tercet ").expect("a command of tercet"));
             let code = output.status.code();
             assert!(matches!(code, Some(0 | 1)), "{command}: {}", output_text(&output));
@@ -159,26 +163,21 @@ fn listed(problems: &Value) -> Listed {
         .collect()
 }
 
-/// The name of the alert for a problem without its prefix, and the alert as promtool expects it.
-fn alert_of(problem: &Value) -> (&'static str, Value) {
-    let (kind, severity) = (text(problem, "kind"), text(problem, "severity"));
-    let mut labels = json!({"severity": severity, "reason": problem["reason"]});
-    let mut summary = format!("{}. Run `tercet cluster problems`.", text(problem, "reason"));
-    let name = match (kind, severity) {
-        ("unavailable", _) => "Unavailable",
-        ("degraded", _) => "Degraded",
-        (_, "critical") => "CriticalProblem",
-        (_, "warning") => "Problem",
-        _ => "Paused",
+/// The series by which Prometheus shows the firing alert of a problem.
+fn alert_of(prefix: &str, problem: &Value) -> String {
+    let of_any = &["severity", "reason", "kind", "queue", "topic"][..];
+    let (name, labels) = match (text(problem, "kind"), text(problem, "severity")) {
+        ("unavailable", _) => ("Unavailable", &of_any[..1]),
+        ("degraded", _) => ("Degraded", &of_any[..2]),
+        (_, "critical") => ("CriticalProblem", of_any),
+        (_, "warning") => ("Problem", of_any),
+        _ => ("Paused", of_any),
     };
-    if matches!(kind, "unavailable" | "degraded") {
-        summary = format!("The cluster is {kind}: {summary}");
-    } else {
-        for label in ["kind", "queue", "topic"].into_iter().filter(|it| problem[it] != "") {
-            labels[label] = problem[label].clone();
-        }
-    }
-    (name, json!({"exp_labels": labels, "exp_annotations": {"summary": summary}}))
+
+    let labels =
+        labels.iter().filter(|it| problem[it] != "").map(|it| format!("{it}={}", problem[it]));
+    let labels = labels.collect::<Vec<_>>().join(",");
+    format!(r#"ALERTS{{alertname="{prefix}{name}",alertstate="firing",cluster="prod",{labels}}}"#)
 }
 
 /// Feeds promtool a scrape that lasts 20 minutes. After a minute without any scrape another node
@@ -197,19 +196,22 @@ fn check_alerts(prefix: &str, series: &[String], problems: &[Value]) {
             [("a", format!("{value}x12 stale")), ("b", format!("_x14 {value}x6 stale"))]
         {
             input.push(
-                json!({"series": format!("{labels}instance=\"{node}\"}}"), "values": values}),
+                json!({"series": format!("{labels}cluster=\"prod\",instance=\"{node}\"}}"), "values": values}),
             );
         }
     }
-    let mut cases = Vec::new();
-    for name in ["Unavailable", "Degraded", "CriticalProblem", "Problem", "Paused"] {
-        let alerts = problems.iter().map(alert_of).filter(|(other, _)| *other == name);
-        let alerts: Vec<Value> = alerts.map(|(_, alert)| alert).collect();
-        let name = format!("{prefix}{name}");
-        cases.push(json!({"alertname": name, "eval_time": "17m", "exp_alerts": alerts}));
-        cases.push(json!({"alertname": name, "eval_time": "24m", "exp_alerts": []}));
+    // A healthy cluster in the same Prometheus must hide nothing.
+    for health in ["tercet_cluster_health", "tercet_app_cluster_health"] {
+        input.push(json!({"series": format!("{health}{{cluster=\"staging\"}}"), "values": "0x24"}));
     }
-    let test = json!({"interval": "1m", "input_series": input, "alert_rule_test": cases});
+
+    let alerts: BTreeSet<String> = problems.iter().map(|it| alert_of(prefix, it)).collect();
+    let alerts: Vec<Value> = alerts.iter().map(|it| json!({"labels": it, "value": 1})).collect();
+    let cases = json!([
+        {"expr": "ALERTS", "eval_time": "17m", "exp_samples": alerts},
+        {"expr": "ALERTS", "eval_time": "24m", "exp_samples": []},
+    ]);
+    let test = json!({"interval": "1m", "input_series": input, "promql_expr_test": cases});
     let tests = json!({"rule_files": [root().join("deploy/grafana/alerts.json")], "tests": [test]});
     let folder = temp_dir();
     let file = folder.path().join("tests.json");
@@ -233,8 +235,8 @@ fn the_messages_of_a_paused_tenant_do_not_expire_in_silence() {
     for queue in ["saved", "lost"] {
         observer.run_ok(&[
             &format!("queue create {queue} --retention 1h"),
-            &format!("queue send {queue} a b c --tenant \"it's\""),
-            &format!("queue pause {queue} --tenant \"it's\""),
+            &format!("queue send {queue} a b c --group \"it's\""),
+            &format!("queue pause {queue} --group \"it's\""),
         ]);
     }
     let paused = [("tenant_paused", "saved"), ("tenant_paused", "lost")];
@@ -243,8 +245,8 @@ fn the_messages_of_a_paused_tenant_do_not_expire_in_silence() {
     observer.advance("10m");
     let expiring = [("messages_expiring", "saved"), ("messages_expiring", "lost")];
     let mut problems = observer.expect(&[paused, expiring].concat());
-    let page = output_text(&observer.run("cluster problems"));
-    assert!(page.starts_with("critical: queue lost: messages will expire soon\n"), "{page}");
+    let page = output_text(&observer.run("cluster status"));
+    assert!(page.contains("\ncritical: queue lost: messages will expire soon\n"), "{page}");
     assert!(
         page.contains(&format!(
             "\n  tercet {} queue override saved --retention 1d\n",
@@ -363,8 +365,8 @@ fn each_problem_of_a_queue_or_topic_is_listed_for_its_readers_until_it_ends() {
     observer.run_ok(&[
         "queue send idle a",
         "queue create other --dead-letter-queue idle --dead-letter-after 1",
-        &format!("queue send slow {}--tenant acme", "a ".repeat(1_100)),
-        "queue send jobs.fifo poison next --message-group-id g",
+        &format!("queue send slow {}--group acme", "a ".repeat(1_100)),
+        "queue send jobs.fifo poison next --group g",
         "queue receive jobs.fifo --visibility-timeout 0s",
         "queue receive jobs.fifo --visibility-timeout 0s --wait 20s",
         "queue receive jobs.fifo --visibility-timeout 1h --wait 20s",
@@ -460,7 +462,7 @@ fn certificates_of_both_servers_and_lost_nodes_are_listed_until_they_are_repaire
             .replace(' ', ":"),
         key_file: None,
     };
-    let [certificate, warning, degraded, unavailable] = KINDS_OF_NODES.map(|kind| (kind, ""));
+    let [_, certificate, warning, degraded, unavailable] = KINDS_OF_NODES.map(|kind| (kind, ""));
     let issue = |node: &str, subject: CertName, days| {
         let certs = cluster.path().join("certs");
         issue_certificate(&certs.join("authority"), &certs.join(node), &subject, days);
@@ -524,8 +526,8 @@ fn a_blocked_redrive_is_listed_and_a_paused_tenant_is_no_backlog() {
         "queue create full --max-messages 1",
         "queue send full a --delay 1d",
         "queue create work",
-        "queue send work old --tenant paused",
-        "queue pause work --tenant paused",
+        "queue send work old --group paused",
+        "queue pause work --group paused",
         "queue redrive start work --to full",
     ]);
     observer.advance("20m");
@@ -534,7 +536,7 @@ fn a_blocked_redrive_is_listed_and_a_paused_tenant_is_no_backlog() {
     );
     observer.run_ok(&["queue redrive cancel work"]);
     observer.advance("2h");
-    observer.run_ok(&["queue send work a b c d e --tenant other"]);
+    observer.run_ok(&["queue send work a b c d e --group other"]);
     observer.expect(&[("tenant_paused", "work")]);
 }
 

@@ -114,7 +114,7 @@ fn health_fails_while_a_node_is_down() {
     let cluster = LocalCluster::start();
     cluster.wait_until_healthy();
     cluster.run_ok(&["dev", "kill", "2"]);
-    assert!(!cluster.run(&["cluster", "health"]).status.success(), "healthy despite a dead node");
+    assert!(!cluster.run(&["cluster", "status"]).status.success(), "healthy despite a dead node");
     assert!(!cluster.run(&["dev", "kill", "2"]).status.success(), "killed a dead node");
     cluster.run_ok(&["dev", "start", "2"]);
     cluster.wait_until_healthy();

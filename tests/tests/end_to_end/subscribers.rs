@@ -27,7 +27,7 @@ fn a_subscriber_that_falls_behind_pages_and_does_not_stop_the_publisher() {
         operate_line(&node, &format!("topic publish a-news {body}"));
     }
     wait_until("it pages", || {
-        let problems = node.run(&["cluster", "problems"], Some(&node.operator_key()));
+        let problems = node.run(&["cluster", "status"], Some(&node.operator_key()));
         output_text(&problems).contains("critical: topic a-news")
     });
     operate_line(&node, &format!("queue send a-jobs {body}"));

@@ -366,7 +366,7 @@ async fn http_get(connector: &Connector, address: &str, path: &str, headers: &st
 /// Commands that call the nodes, in an order in which all succeed.
 const COMMANDS: [&[&str]; 21] = [
     &["cluster", "status"],
-    &["cluster", "health"],
+    &["cluster", "status"],
     &["queue", "create", "orders"],
     &["queue", "update", "orders", "--retention", "10m"],
     &["queue", "list"],

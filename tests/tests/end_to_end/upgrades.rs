@@ -75,7 +75,7 @@ fn an_older_release_gets_neither_a_place_in_an_upgraded_cluster_nor_its_backup()
     // A node that has not started yet may turn out to be of any release.
     let address = format!("127.0.0.1:{}", free_ports()[0]);
     let mut add = Command::new("timeout");
-    add.arg("4").arg(binary("tercet")).args(["node", "add", "--name", "4", "--address", &address]);
+    add.arg("4").arg(binary("tercet")).args(["node", "add", "--address", &address]);
     let output = add.arg("--dir").arg(cluster.path()).output().expect("run tercet");
     assert_eq!(output.status.code(), Some(124), "it must wait: {}", output_text(&output));
     let status = cluster.run_json(&["cluster", "status"]).to_string();

@@ -29,10 +29,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "tercet-monitoring",
         &[
             "tercet-admin",
+            "tercet-http-client",
             "tercet-machine",
             "tercet-net",
             "tercet-proto",
             "tercet-replica",
+            "tercet-runtime",
             "tercet-telemetry",
         ],
     ),

@@ -5,7 +5,7 @@ mod cluster_key;
 mod restore_queue;
 
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -81,12 +81,6 @@ enum BackupCommand {
         #[command(flatten)]
         cluster_key: ClusterKeyOption,
     },
-    /// Print how to restore a backup. New, empty nodes load it when they start.
-    #[command(after_help = "Example: tercet backup restore s3://backups/tercet@latest")]
-    Restore {
-        /// TARGET@NUMBER, or TARGET@latest.
-        backup: BackupName,
-    },
     /// Send the messages that a queue had in a backup to that queue again, or to another one.
     #[command(after_help = "Example: tercet backup restore-queue s3://backups/tercet@42 orders")]
     RestoreQueue(RestoreQueue),
@@ -125,10 +119,6 @@ pub(crate) async fn run(
             let cluster_keys = cluster_key.read(local_key.or(key_file))?;
             return verify(options.output, &backup.or_latest(), &keys, cluster_keys, shard_reader)
                 .await;
-        }
-        BackupCommand::Restore { backup } => {
-            let backup = Backup::open(&backup, &keys).await?;
-            print_restore_steps(options.output, &backup, args.backup_key.as_deref())?;
         }
         BackupCommand::RestoreQueue(restore) => {
             tokio::select! {
@@ -301,6 +291,13 @@ async fn verify(
         record = record.with("problem", problems.join("; "));
     }
     output.details(&record);
+    for shard in backup.shards.iter().filter(|shard| shard.is_behind) {
+        let time = format_time_ms(shard.time_ms);
+        note(&format!(
+            "warning: {} shard {} is restored as it was at {time}",
+            shard.kind, shard.shard
+        ));
+    }
     if backup.header.app_shards > 0 {
         note("the payment nodes also need their old session key, which is not checked");
     }
@@ -352,50 +349,6 @@ fn no_copy(backup: &Backup, shards: &[String]) -> String {
         "the backup {backup} has no copy of {}, so only single queues can be restored from it",
         shards.join(", ")
     )
-}
-
-fn print_restore_steps(
-    output: Output,
-    backup: &Backup,
-    key_file: Option<&Path>,
-) -> Result<(), Error> {
-    let missing = backup.missing_shards();
-    if !missing.is_empty() {
-        return Err(Error::Other(no_copy(backup, &missing)));
-    }
-    let Header { queue_shards, app_shards, time_ms, .. } = backup.header;
-    let time = format_time_ms(time_ms);
-    let app_flag = if app_shards > 0 { " --app" } else { "" };
-    let session_key =
-        if app_shards > 0 { " The payment nodes need their old session key." } else { "" };
-    let mut settings = vec![format!("TERCET_RESTORE={backup}")];
-    if let Some(file) = key_file {
-        let file = std::path::absolute(file).map_err(Error::on(file))?;
-        settings.push(format!("TERCET_BACKUP_KEY={}", file.display()));
-    }
-    let settings = settings.join(" ");
-    let text = format!(
-        "Restore the backup of {time} ({queue_shards} queue shards, {app_shards} app shards) into a new cluster:
-  1. Start every node with empty data, the cluster.key of the backup's time, and
-     {settings} in its environment.{session_key}
-  2. The cluster starts held: nothing expires, and it sends nothing by itself. See what
-     would happen with `tercet cluster release --dry-run`, and then run: tercet cluster release
-To rehearse it on this machine, without TERCET_BACKUP_TARGET:
-  mkdir NEW && cp -p cluster.key operator.key NEW/
-  {settings} tercet dev up{app_flag} --keys --tls --dir NEW
-A local cluster that was started without --keys has no such files; then leave out both flags."
-    );
-    let record = record(&backup.to_string(), &backup.header)
-        .with("environment", format!("TERCET_RESTORE={backup}"));
-    output.result(&text, &record);
-    for shard in backup.shards.iter().filter(|shard| shard.is_behind) {
-        let time = format_time_ms(shard.time_ms);
-        note(&format!(
-            "warning: {} shard {} is restored as it was at {time}",
-            shard.kind, shard.shard
-        ));
-    }
-    Ok(())
 }
 
 impl From<BackupError> for Error {

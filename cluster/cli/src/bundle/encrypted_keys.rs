@@ -37,8 +37,8 @@ pub(super) fn encrypt(
 ) -> Result<(), Error> {
     for (setting, file) in key_files(server) {
         let Some(key) = files.remove(*file) else { continue };
-        // Without registers, the node still starts after an update of the firmware.
-        let arguments = ["encrypt", "--with-key=tpm2", "--tpm2-pcrs=", "--name", file, "-", "-"];
+        // No update of the firmware changes register 16. Without any register, systemd 252 cannot decrypt.
+        let arguments = ["encrypt", "--with-key=tpm2", "--tpm2-pcrs=16", "--name", file, "-", "-"];
         let encrypted = run_with_input("systemd-creds", &arguments, &key).map_err(|error| {
             Error::Other(format!(
                 "{error}\nnothing was changed; encrypted keys need systemd 250 and a TPM 2.0"
@@ -60,19 +60,29 @@ pub(super) fn decrypt(server: &Server, file: &str) -> Option<String> {
     run("systemd-creds", &["decrypt", "--name", file, &path, "-"]).ok()
 }
 
-/// Makes the service load the encrypted files.
-pub(super) fn add_to_unit(server: &Server) -> Result<(), Error> {
+/// Makes the service load the encrypted files if there are any, and no longer does so otherwise.
+pub(super) fn update_unit(server: &Server) -> Result<(), Error> {
+    let folder = PathBuf::from(format!("/etc/systemd/system/{}.service.d", server.unit));
+    let drop_in = folder.join("keys.conf");
+    if are_in_use(server) {
+        fs::create_dir_all(&folder).map_err(Error::on(&folder))?;
+        fs::write(&drop_in, unit_settings(server)).map_err(Error::on(&drop_in))?;
+    } else if drop_in.exists() {
+        fs::remove_file(&drop_in).map_err(Error::on(&drop_in))?;
+    } else {
+        return Ok(());
+    }
+    run("systemctl", &["daemon-reload"]).map(drop)
+}
+
+fn unit_settings(server: &Server) -> String {
     let mut text = "# Written by `tercet install`.\n[Service]\n".to_owned();
     // Older versions of systemd open a credential with the devices that the service may use.
     text += "DeviceAllow=char-tpm rw\n";
     for (_, file) in key_files(server) {
         text += &format!("LoadCredentialEncrypted={file}:{}\n", server.path(&encrypted_name(file)));
     }
-
-    let folder = PathBuf::from(format!("/etc/systemd/system/{}.service.d", server.unit));
-    fs::create_dir_all(&folder).map_err(Error::on(&folder))?;
-    fs::write(folder.join("keys.conf"), text).map_err(Error::on(&folder))?;
-    run("systemctl", &["daemon-reload"]).map(drop)
+    text
 }
 
 /// Deletes the keys that an earlier installation has stored in clear.

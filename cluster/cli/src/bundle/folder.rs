@@ -4,7 +4,7 @@
 //!  hosts.toml      which host runs what           bundles/      HOST.bundle
 //!  settings.toml   the operator's settings        prometheus/   the scrape configuration, with its files
 //!  secrets/        the authority and the keys     operator/     the certificate for the payments
-//!                                                 ca.crt        for clients
+//!  revisions       see `revisions`                ca.crt        for clients
 //! ```
 //! Each writing issues new certificates, so none has to be kept or renewed.
 
@@ -16,7 +16,8 @@ use tercet_net::{AUTHORITY_FILE, CertName};
 
 use super::format::{APP, Bundle, QUEUE, Server};
 use super::hosts::Hosts;
-use super::render::{self, Renderer, Settings};
+use super::render::{self, Renderer, Settings, read_toml};
+use super::revisions::{self, Revisions};
 use crate::cert::AUTHORITY_DAYS;
 use crate::cert::authority::{
     Authority, CERTIFICATE_DAYS, CertificateRequest, create_directory, replace_file,
@@ -28,6 +29,16 @@ use crate::key::{create_operator_key, create_private, random_secret};
 const HOSTS_FILE: &str = "hosts.toml";
 const SETTINGS_FILE: &str = "settings.toml";
 const HOSTS_HEADER: &str = "# Change this file with `tercet cluster bundle`.\n";
+const GITIGNORE: &str = "# All other files hold secrets, or are made from these.
+*
+!.gitignore
+!hosts.toml
+!settings.toml
+!/revisions
+";
+const SECRET_VARIABLES: &str = r#"# Secret variables for both servers.
+# AWS_ACCESS_KEY_ID = "..."
+# AWS_SECRET_ACCESS_KEY = "...""#;
 const BUNDLE_EXTENSION: &str = "bundle";
 
 pub(super) struct Folder {
@@ -62,6 +73,9 @@ impl Folder {
         for name in [QUEUE.data_key_file, render::BACKUP_KEY_FILE, render::METRICS_TOKEN_FILE] {
             folder.create_secret(name, &random_secret())?;
         }
+        folder.create_secret(render::SECRET_VARIABLES_FILE, SECRET_VARIABLES)?;
+        replace_file(&folder.path, ".gitignore", GITIGNORE)?;
+
         // Each shard has three replicas, so this gives each node two.
         let shards = (hosts.queue.nodes.len() * 2 / 3).to_string();
         let settings = include_str!("settings.toml").replace("@SHARDS@", &shards);
@@ -120,8 +134,17 @@ impl Folder {
         let secrets = self.secret("");
         let renderer =
             Renderer { hosts, settings: &settings, authority: &authority, secrets: &secrets };
-        let bundles = renderer.bundles()?;
+        let mut bundles = renderer.bundles()?;
         let prometheus = renderer.prometheus()?;
+
+        let public = render::to_toml(hosts)? + &render::to_toml(&settings)?;
+        let revisions = Revisions::from([
+            ("settings".to_owned(), revisions::record(&self.path, &public)?),
+            ("secrets".to_owned(), revisions::record(&secrets, &revisions::secrets_in(&secrets)?)?),
+        ]);
+        for bundle in bundles.values_mut() {
+            bundle.revisions.clone_from(&revisions);
+        }
 
         replace_file(
             &self.path,
@@ -181,14 +204,4 @@ impl Folder {
         }
         Ok(())
     }
-}
-
-/// The error names the line, but does not quote it, because it may hold a secret.
-fn read_toml<T: serde::de::DeserializeOwned>(file: &Path) -> Result<T, Error> {
-    let text = fs::read_to_string(file).map_err(Error::on(file))?;
-    toml::from_str(&text).map_err(|error| {
-        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-        let line = before.matches('\n').count() + 1;
-        Error::Other(format!("{}, line {line}: {}", file.display(), error.message()))
-    })
 }

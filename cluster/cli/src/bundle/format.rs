@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use toml::Table;
 
+use super::revisions::Revisions;
 use crate::cluster_dir::NodeKind;
 use crate::error::Error;
 
@@ -22,6 +23,8 @@ pub(super) type Files = BTreeMap<String, String>;
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct Bundle {
     pub(super) host: String,
+    #[serde(default)]
+    pub(super) revisions: Revisions,
     pub(super) queue: Option<NodeBundle>,
     pub(super) app: Option<NodeBundle>,
     /// The files of `HAProxy`.

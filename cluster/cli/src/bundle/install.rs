@@ -1,6 +1,7 @@
 //! `tercet install`: puts a bundle in place on its host, and starts the services.
 //!
-//! A bundle that does not fit the host changes nothing. An interrupted command can be repeated.
+//! A bundle that does not fit the host changes nothing, and a node that does not start with it gets its former
+//! files back. An interrupted command can be repeated.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
@@ -12,18 +13,16 @@ use std::path::{Path, PathBuf};
 use tokio::time::{Instant, sleep};
 use toml::{Table, Value};
 
-use super::encrypted_keys;
-use super::format::{
-    Bundle, Files, HAPROXY_FILE, HAPROXY_FOLDER, NodeBundle, SETTINGS_FILE, Server,
-};
-use super::programs::run;
-use super::render::{HAPROXY_TEMPLATE, is_certificate_file, to_toml};
+use super::format::{Bundle, Files, HAPROXY_FOLDER, NodeBundle, QUEUE, SETTINGS_FILE, Server};
+use super::programs::{run, run_with_variables};
+use super::render::{OPERATOR_KEY_FILE, is_certificate_file, to_toml};
+use super::{changes, encrypted_keys, load_balancer, revisions};
 use crate::cert::authority::create_directory;
-use crate::cluster_dir::NodeKind;
+use crate::cluster_dir::{NodeKind, binary_name};
 use crate::connection;
 use crate::error::Error;
 use crate::limits::{INSTALL_NOTE_INTERVAL, INSTALL_TIMEOUT, LOG_TAIL_LINES, STATUS_POLL_INTERVAL};
-use crate::output::{Record, note};
+use crate::output::{Record, note, remember_host};
 use crate::target::CommonOptions;
 
 const RESTORE_SETTING: &str = "restore";
@@ -37,6 +36,12 @@ const RESTART_MARKER: &str = "restart-needed";
 pub(crate) struct InstallOptions {
     /// The bundle of this host, or - for standard input.
     bundle: PathBuf,
+    /// Only show and check what would change.
+    #[arg(long)]
+    dry_run: bool,
+    /// Install the bundle although its folder lacks a change that this host has. That change is undone.
+    #[arg(long)]
+    accept_outdated: bool,
     /// Start from this backup. The host must have no data, and all nodes must get the same backup.
     #[arg(long, value_name = "TARGET@NUMBER")]
     restore: Option<String>,
@@ -51,7 +56,7 @@ pub(crate) struct InstallOptions {
     #[arg(long)]
     encrypt_keys: bool,
     /// Only write the keys and the certificate of each node to DIR/queue and DIR/app, as for a container.
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["restore", "force", "encrypt_keys"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["restore", "force", "encrypt_keys", "dry_run"])]
     unpack: Option<PathBuf>,
 }
 
@@ -84,8 +89,26 @@ pub(crate) async fn install(
     }
     let prepare = |(server, node)| NodeInstallation::prepare(server, &bundle.host, node, &install);
     let nodes = bundle.nodes().map(prepare).collect::<Result<Vec<_>, _>>()?;
-    if bundle.load_balancer.is_some() {
-        check_haproxy(&bundle.host)?;
+    let haproxy = bundle
+        .load_balancer
+        .as_ref()
+        .map(|files| load_balancer::prepare(&bundle.host, files))
+        .transpose()?;
+
+    for node in &nodes {
+        show_changes(node.server.unit, &bundle.host, &node.changes);
+    }
+    if let Some(files) = &haproxy {
+        show_changes("haproxy", &bundle.host, &load_balancer::changes(files));
+    }
+
+    if !install.accept_outdated {
+        revisions::check(&revisions::installed()?, &bundle.revisions)?;
+    }
+    nodes.iter().try_for_each(NodeInstallation::check_settings)?;
+    if install.dry_run {
+        note("nothing was changed, because this is a dry run");
+        return Ok(true);
     }
 
     let mut records = Vec::new();
@@ -103,13 +126,34 @@ pub(crate) async fn install(
             );
         }
     }
-    if let Some(files) = &bundle.load_balancer {
+    if let Some(files) = &haproxy {
         write_files(HAPROXY_FOLDER, files, None)?;
         run("systemctl", &["reload-or-restart", "haproxy"])?;
         records.push(record("haproxy", String::new(), "reloaded"));
     }
+
+    create_public_folder(revisions::HOST_FOLDER)?;
+    revisions::set_installed(&bundle.revisions)?;
     options.output.list(&records);
     Ok(true)
+}
+
+fn show_changes(service: &str, host: &str, changes: &[String]) {
+    match changes {
+        [] => note(&format!("{service} on {host}: no change")),
+        _ => note(&format!("{service} on {host}:\n  {}", changes.join("\n  "))),
+    }
+}
+
+/// The flags with which root on a queue node names the cluster of that node.
+pub(crate) fn flags_for_own_node() -> Option<String> {
+    let variables = changes::variables(&read_files(QUEUE.folder).ok()?);
+    let address = variables.get("NODE_ADDRESS")?.as_str()?;
+    Some(format!(
+        "--server {address} --certs {} --key {}",
+        QUEUE.folder,
+        QUEUE.path(OPERATOR_KEY_FILE)
+    ))
 }
 
 fn unpack(options: &CommonOptions, bundle: &Bundle, parent: &Path) -> Result<bool, Error> {
@@ -141,6 +185,8 @@ struct NodeInstallation {
     settings: Table,
     files: Files,
     is_outdated: bool,
+    /// For the operator.
+    changes: Vec<String>,
 }
 
 /// What a host has of a server.
@@ -173,48 +219,67 @@ impl NodeInstallation {
             encrypted_keys::encrypt(server, &mut settings, &mut files)?;
         }
 
-        Ok(Self {
-            server,
-            name: server.node_name(node.number),
-            address: server.grpc_address(host),
-            user_id,
-            is_outdated: installed.differs_from(&settings, &node.files),
-            settings,
-            files,
+        let is_outdated = installed.differs_from(&settings, &node.files);
+        let mut changes = changes::of_settings(&installed.settings, &settings);
+        changes.extend(changes::of_files(&installed.files, &node.files));
+        if installed.settings.is_empty() {
+            changes = vec!["a new node".to_owned()];
+        } else if is_outdated {
+            changes.push("this needs a restart".to_owned());
+        }
+
+        let name = server.node_name(node.number);
+        let address = server.grpc_address(host);
+        remember_host(&name, &address);
+        Ok(Self { server, name, address, user_id, settings, files, is_outdated, changes })
+    }
+
+    /// Lets the installed server read the settings.
+    fn check_settings(&self) -> Result<(), Error> {
+        let arguments = ["server", "--check", "--config", "/dev/stdin"];
+        let variables = changes::variables(&self.files);
+        let checked = run_with_variables(
+            binary_name(self.server.kind),
+            &arguments,
+            &to_toml(&self.settings)?,
+            &variables,
+        );
+
+        checked.map(drop).map_err(|error| {
+            // The server adds its usage, which does not help here.
+            let text = error.to_string();
+            let reason = text.lines().next().unwrap_or_default();
+            let reason = reason.rsplit("/dev/stdin: ").next().unwrap_or(reason).trim_start_matches("error: ");
+            Error::Other(format!(
+                "settings.toml, under [{}]: {reason}\nNothing was changed. Correct it, and write the bundles again",
+                self.server.kind
+            ))
         })
     }
 
     /// Returns what has happened to the service.
     async fn run(&self, is_forced: bool) -> Result<&'static str, Error> {
         let Server { unit, folder, .. } = *self.server;
-        let is_running = run("systemctl", &["is-active", unit]).is_ok();
+        let is_running = is_active(unit);
         let must_start = !is_running || self.is_outdated;
         if is_running && must_start && !is_forced {
             self.wait_until_it_can_stop()?;
         }
+
+        create_public_folder(revisions::HOST_FOLDER)?;
         create_public_folder(folder)?;
-        let marker = PathBuf::from(self.server.path(RESTART_MARKER));
-        if must_start {
-            fs::write(&marker, "").map_err(Error::on(&marker))?;
-        }
-        write_files(folder, &self.files, Some(self.user_id))?;
-        let has_encrypted_keys = encrypted_keys::are_in_use(self.server);
-        if has_encrypted_keys {
-            encrypted_keys::add_to_unit(self.server)?;
-        }
-        self.write_settings(&self.settings)?;
-        if has_encrypted_keys {
-            encrypted_keys::remove_clear_keys(self.server)?;
+        let former = read_files(folder)?;
+        match self.apply(must_start).await {
+            Err(error @ Error::NotReady { .. }) if is_running && !is_active(unit) => {
+                self.go_back_to(&former)?;
+                return Err(Error::Other(format!(
+                    "{error}\nnode {} starts again with its former files",
+                    self.name
+                )));
+            }
+            result => result?,
         }
 
-        run("systemctl", &["enable", unit])?;
-        if must_start {
-            // This fails for a unit that has never run.
-            let _ = run("systemctl", &["reset-failed", unit]);
-            run("systemctl", &["restart", unit])?;
-            fs::remove_file(&marker).map_err(Error::on(&marker))?;
-        }
-        self.wait_until_it_answers().await?;
         // The backup is loaded. A node that loses its disk later must not load it again.
         let mut settings = self.settings.clone();
         if settings.remove(RESTORE_SETTING).is_some() {
@@ -226,6 +291,40 @@ impl NodeInstallation {
             (true, false) => "started",
             (false, _) => "updated without a restart",
         })
+    }
+
+    fn go_back_to(&self, former: &Files) -> Result<(), Error> {
+        write_files(self.server.folder, former, Some(self.user_id))?;
+        for name in self.files.keys().filter(|name| !former.contains_key(*name)) {
+            let path = PathBuf::from(self.server.path(name));
+            fs::remove_file(&path).map_err(Error::on(&path))?;
+        }
+        encrypted_keys::update_unit(self.server)?;
+        run("systemctl", &["restart", self.server.unit]).map(drop)
+    }
+
+    /// Writes the files, and waits until the node answers.
+    async fn apply(&self, must_start: bool) -> Result<(), Error> {
+        let Server { unit, folder, .. } = *self.server;
+        let marker = PathBuf::from(self.server.path(RESTART_MARKER));
+        if must_start {
+            fs::write(&marker, "").map_err(Error::on(&marker))?;
+        }
+        write_files(folder, &self.files, Some(self.user_id))?;
+        encrypted_keys::update_unit(self.server)?;
+        self.write_settings(&self.settings)?;
+        if encrypted_keys::are_in_use(self.server) {
+            encrypted_keys::remove_clear_keys(self.server)?;
+        }
+
+        run("systemctl", &["enable", unit])?;
+        if must_start {
+            run("systemctl", &["stop", unit])?;
+            // If this fails, the wait below shows the log.
+            let _ = run("systemctl", &["start", unit]);
+            fs::remove_file(&marker).map_err(Error::on(&marker))?;
+        }
+        self.wait_until_it_answers().await
     }
 
     fn write_settings(&self, settings: &Table) -> Result<(), Error> {
@@ -259,12 +358,12 @@ impl NodeInstallation {
             let Err(error) = connection::probe(&self.address, Path::new(folder)).await else {
                 return Ok(());
             };
-            let what = if run("systemctl", &["is-failed", unit]).is_ok() {
-                Some("has stopped".to_owned())
-            } else {
+            let what = if is_active(unit) {
                 // A restore takes as long as the backup needs.
                 let is_late = !is_restore && start.elapsed() > INSTALL_TIMEOUT;
                 is_late.then(|| format!("does not answer ({error})"))
+            } else {
+                Some("has stopped".to_owned())
             };
             if let Some(what) = what {
                 let lines = format!("--lines={LOG_TAIL_LINES}");
@@ -388,33 +487,25 @@ fn is_own_address(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }
 
-/// Fails if `HAProxy` is missing, or serves something else.
-fn check_haproxy(host: &str) -> Result<(), Error> {
-    let file = format!("{HAPROXY_FOLDER}/{HAPROXY_FILE}");
-    let Ok(text) = fs::read_to_string(&file) else {
-        let advice = "install it with: apt-get install haproxy";
-        return Err(Error::Other(format!(
-            "{host} is a load balancer, and lacks HAProxy; {advice}"
-        )));
-    };
-    let is_ours = text.lines().next() == HAPROXY_TEMPLATE.lines().next();
-    let serves = |line: &str| matches!(line.split_whitespace().next(), Some("listen" | "frontend"));
-    if !is_ours && text.lines().any(serves) {
-        return Err(Error::Other(format!(
-            "{file} serves something else, and would be replaced; choose another host with `tercet cluster \
-             bundle --load-balancer`, or empty that file"
-        )));
-    }
-    Ok(())
-}
-
-/// The service's user must be able to enter the folder and its parent. The files protect themselves.
+/// The service's user must be able to enter the folder. The files protect themselves.
 fn create_public_folder(folder: &str) -> Result<(), Error> {
     let folder = Path::new(folder);
     fs::create_dir_all(folder).map_err(Error::on(folder))?;
-    let open =
-        |path| fs::set_permissions(path, Permissions::from_mode(0o755)).map_err(Error::on(path));
-    folder.ancestors().take(2).try_for_each(open)
+    fs::set_permissions(folder, Permissions::from_mode(0o755)).map_err(Error::on(folder))
+}
+
+/// Whether a service runs. One that waits for its next start after a failure does not.
+fn is_active(unit: &str) -> bool {
+    run("systemctl", &["is-active", unit]).is_ok()
+}
+
+/// The text files in a folder.
+fn read_files(folder: &str) -> Result<Files, Error> {
+    let entries = fs::read_dir(folder).map_err(Error::on(Path::new(folder)))?.flatten();
+    let files = entries.filter_map(|it| {
+        Some((it.file_name().into_string().ok()?, fs::read_to_string(it.path()).ok()?))
+    });
+    Ok(files.collect())
 }
 
 /// Writes files that only `owner`, or else root, can read. All are complete before the first replaces its

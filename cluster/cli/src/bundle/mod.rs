@@ -8,14 +8,17 @@
 //! The commands on the left only write files; the operator chooses how a bundle gets to its host. A bundle
 //! lacks the key of the certificate authority.
 
+mod changes;
 mod encrypted_keys;
 mod folder;
 mod format;
 mod hosts;
 mod install;
+mod load_balancer;
 mod new_authority;
 mod programs;
 mod render;
+mod revisions;
 
 use std::path::{Path, PathBuf};
 
@@ -24,7 +27,8 @@ use tercet_proto::admin::v1::{CreateKeyRequest, KeyGrant};
 use self::folder::{Folder, Written};
 use self::format::{APP, QUEUE, Server};
 use self::hosts::{Hosts, Node, Tier, parse_host};
-pub(crate) use self::install::{InstallOptions, install};
+pub(crate) use self::install::{InstallOptions, flags_for_own_node, install};
+use crate::cluster_dir::NodeKind;
 use crate::connection::{self, CredentialFiles};
 use crate::error::Error;
 use crate::key;
@@ -303,16 +307,18 @@ impl Change {
     }
 
     fn of_members(server: &Server, removed: &[Node], added: &[Node]) -> Self {
-        let name = |node: &Node| server.node_name(node.number);
-        let new = |node: &Node| {
-            format!("--name {} --address {}", name(node), server.grpc_address(&node.host))
-        };
+        // A host alone stands for its queue node.
+        let is_app = server.kind == NodeKind::App;
+        let name =
+            |node: &Node| if is_app { server.grpc_address(&node.host) } else { node.host.clone() };
+        let flags = if is_app { "--app --address" } else { "--address" };
+
         let mut removed = removed.iter();
         let mut commands = Vec::new();
         for node in added {
             commands.push(match removed.next() {
-                Some(old) => format!("tercet node replace {} {}", name(old), new(node)),
-                None => format!("tercet node add {}", new(node)),
+                Some(old) => format!("tercet node replace {} {flags} {}", name(old), node.host),
+                None => format!("tercet node add {flags} {}", node.host),
             });
         }
         commands.extend(removed.map(|old| format!("tercet node remove {}", name(old))));
@@ -342,7 +348,7 @@ fn report(
     let commands = change.commands.iter().map(|command| command.clone() + &context);
     let mut steps: Vec<String> = first.into_iter().map(install).chain(commands).collect();
     steps.extend(rest.into_iter().map(install));
-    steps.push(format!("tercet cluster health --wait 2m{context}"));
+    steps.push(format!("tercet cluster status --wait 2m{context}"));
 
     let endpoint = render::public_url(&QUEUE, &hosts.queue);
     let clients =
@@ -357,7 +363,8 @@ fn report(
   endpoint    {endpoint}; {clients} need {path}/ca.crt
   settings    {path}/settings.toml
   Prometheus  {path}/prometheus/scrape.yml
-Keep a copy of {path} in a safe place: without its keys, no message and no backup can be read.
+Keep {path} in Git, which leaves out the secrets. Keep {path}/secrets in a safe place: without it, no message and no
+backup can be read.
 
 With Tercet's package installed on each host{haproxy}, run:
   {}",

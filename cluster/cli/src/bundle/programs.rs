@@ -4,6 +4,8 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use toml::Table;
+
 use crate::error::Error;
 
 /// Runs a program, and returns its output. If it fails, the error has that output.
@@ -17,7 +19,18 @@ pub(super) fn run_with_input(
     arguments: &[&str],
     input: &str,
 ) -> Result<String, Error> {
+    run_with_variables(program, arguments, input, &Table::new())
+}
+
+/// As [`run_with_input`], with further variables in the environment.
+pub(super) fn run_with_variables(
+    program: &str,
+    arguments: &[&str],
+    input: &str,
+    variables: &Table,
+) -> Result<String, Error> {
     let mut command = Command::new(program);
+    command.envs(variables.iter().filter_map(|(name, value)| Some((name, value.as_str()?))));
     command.args(arguments).env_remove("TERCET_KEY");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(Error::on(Path::new(program)))?;

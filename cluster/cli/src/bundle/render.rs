@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 use tercet_net::{AUTHORITY_FILE, CERTIFICATE_FILE, CertName, KEY_FILE};
 use toml::{Table, Value};
 
@@ -21,6 +22,7 @@ pub(super) const PROGRAM_KEY_FILE: &str = "program.key";
 /// The payment server's key pair for its queues.
 pub(super) const QUEUE_KEY_FILE: &str = "app-queue.key";
 pub(super) const OPERATOR_KEY_FILE: &str = "operator.key";
+pub(super) const SECRET_VARIABLES_FILE: &str = "environment.toml";
 pub(super) const HAPROXY_TEMPLATE: &str = include_str!("haproxy.cfg");
 const HAPROXY_GRPC_TEMPLATE: &str = include_str!("haproxy-grpc.cfg");
 /// Keeps each phone at one node, which has its place in line during a peak.
@@ -29,14 +31,19 @@ const HAPROXY_PHONE_AFFINITY: &str = "  balance hdr(authorization)\n  hash-type 
 const PUBLIC_GRPC_PORT: u16 = 7001;
 /// As in [`HAPROXY_GRPC_TEMPLATE`].
 const LOAD_BALANCER_GRPC_PORT: i64 = 7443;
+/// As in [`HAPROXY_TEMPLATE`].
+const LOAD_BALANCER_METRICS_PORT: u16 = 8405;
 /// The payment server's key pair has a grant only for the topics of this journal.
 const JOURNAL_TOPIC: &str = "journal";
 /// Settings that only a flag of a command can give, with that flag.
-const COMMAND_SETTINGS: [(&str, &str); 2] =
-    [("restore", "tercet install --restore"), ("zone", "--zones")];
+const COMMAND_SETTINGS: [(&str, &str); 3] = [
+    ("check", "tercet install --dry-run"),
+    ("restore", "tercet install --restore"),
+    ("zone", "--zones"),
+];
 
 /// The file `settings.toml`.
-#[derive(Default, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Settings {
     queue: Table,
@@ -80,6 +87,9 @@ impl Renderer<'_> {
 
     fn certificate(&self, subject: &CertName, host: &str, tier: &Tier) -> Result<Files, Error> {
         let mut hosts = vec![host.to_owned(), tier.endpoint.clone()];
+        // Clients of gRPC may still use the name of a load balancer that was the endpoint.
+        hosts.extend_from_slice(&tier.load_balancers);
+        hosts.sort();
         hosts.dedup();
         let request = CertificateRequest { subject, hosts: &hosts, days: CERTIFICATE_DAYS };
         let files = self.authority.sign(&request)?.into_iter();
@@ -125,6 +135,7 @@ impl Renderer<'_> {
         let given = &self.settings.queue;
         let mut settings = table([
             ("tls-open", vec!["http", "grpc"].into()),
+            ("cluster-name", self.hosts.name.clone().into()),
             ("public-url", public_url(&QUEUE, tier).into()),
         ]);
         if has_load_balancer(tier) {
@@ -150,20 +161,30 @@ impl Renderer<'_> {
 
     /// The `EnvironmentFile` of the systemd unit.
     fn environment(&self, server: &Server, node: &Node) -> Result<String, Error> {
+        let secret: BTreeMap<String, String> =
+            read_toml(&self.secrets.join(SECRET_VARIABLES_FILE))?;
         let mut variables = BTreeMap::from([
             ("TERCET_METRICS_TOKEN", self.secret(METRICS_TOKEN_FILE)?.trim().to_owned()),
             // For the check before a stop.
             ("NODE_NAME", server.node_name(node.number)),
             ("NODE_ADDRESS", server.grpc_address(&node.host)),
         ]);
-        for (name, value) in &self.settings.environment {
+
+        if let Some((name, _)) =
+            self.settings.environment.iter().find(|(name, value)| is_secret(name, value))
+        {
+            return Err(Error::Other(format!(
+                "settings.toml is meant for Git; move the variable {name} to secrets/{SECRET_VARIABLES_FILE}"
+            )));
+        }
+        for (name, value) in self.settings.environment.iter().chain(&secret) {
             let is_name = name.starts_with(|first: char| first.is_ascii_alphabetic())
                 && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
             let is_free = !name.starts_with("TERCET_") && !variables.contains_key(name.as_str());
             if !is_name || !is_free || value.contains(char::is_control) {
                 return Err(Error::Other(format!(
                     "settings.toml: the variable {name:?} cannot be set; write the settings of Tercet under \
-                     [queue] or [app], and each value on one line"
+                     [queue] or [app], and each variable once, on one line"
                 )));
             }
             variables.insert(name, value.clone());
@@ -175,17 +196,17 @@ impl Renderer<'_> {
     }
 
     fn load_balancer(&self, server: &Server, tier: &Tier, host: &str) -> Result<Files, Error> {
+        let files = self.certificate(&CertName::Client("load-balancer".to_owned()), host, tier)?;
+        let own: String = [CERTIFICATE_FILE, KEY_FILE]
+            .iter()
+            .filter_map(|name| files.get(*name).cloned())
+            .collect();
         let certificate = if self.secrets.join(server.web_certificate_file).exists()
             || server.kind == NodeKind::App
         {
             self.secret(server.web_certificate_file)?
         } else {
-            let files =
-                self.certificate(&CertName::Client("load-balancer".to_owned()), host, tier)?;
-            [CERTIFICATE_FILE, KEY_FILE]
-                .iter()
-                .filter_map(|name| files.get(*name).cloned())
-                .collect()
+            own.clone()
         };
         let expiry_s =
             tercet_tls::check_web_certificate(&certificate, &tier.endpoint).map_err(|reason| {
@@ -203,15 +224,18 @@ impl Renderer<'_> {
         let servers = tier.nodes.iter().map(|Node { number, host, .. }| {
             // This name is in each node's certificate, also if the host is known only by its address.
             let name = node_name(server.kind, *number).dns();
-            format!("  server node{number} {host}:{} verifyhost {name}", server.http_port)
+            format!("  server {host} {host}:{} verifyhost {name}", server.http_port)
         });
-        let mut config =
-            HAPROXY_TEMPLATE.replace("@EXPIRY@", &expiry_s.to_string()) + &lines(servers);
+        let authorization = format!("Bearer {}", self.secret(METRICS_TOKEN_FILE)?.trim());
+        let mut config = HAPROXY_TEMPLATE
+            .replace("@EXPIRY@", &expiry_s.to_string())
+            .replace("@TOKEN_HASH@", &format!("{:X}", Sha256::digest(authorization)))
+            + &lines(servers);
 
         if server.kind == NodeKind::Queue {
             config += HAPROXY_GRPC_TEMPLATE;
-            config += &lines(tier.nodes.iter().map(|Node { number, host, .. }| {
-                format!("  server node{number} {host}:{PUBLIC_GRPC_PORT} track tercet/node{number}")
+            config += &lines(tier.nodes.iter().map(|Node { host, .. }| {
+                format!("  server {host} {host}:{PUBLIC_GRPC_PORT} track tercet/{host}")
             }));
         } else {
             config += HAPROXY_PHONE_AFFINITY;
@@ -220,35 +244,69 @@ impl Renderer<'_> {
         Ok(Files::from([
             (HAPROXY_FILE.to_owned(), config),
             ("tercet.pem".to_owned(), certificate),
+            ("tercet-metrics.pem".to_owned(), own),
             ("tercet-ca.crt".to_owned(), self.authority.trusted().to_owned()),
         ]))
     }
 
-    /// A file for Prometheus's `scrape_config_files`, and the files that it names.
-    pub(super) fn prometheus(&self) -> Result<Files, Error> {
-        let job = |(server, tier): (&Server, &Tier)| {
-            let target = |node: &Node| format!("          - {}:{}", node.host, server.http_port);
-            let targets = lines(tier.nodes.iter().map(target));
-            format!(
-                "  - job_name: {}
+    /// The name of a job has that of the cluster, so that one Prometheus can load the files of several.
+    fn scrape_job<'a>(
+        &self,
+        job: &str,
+        hosts: impl Iterator<Item = &'a String>,
+        port: u16,
+    ) -> String {
+        let targets = lines(hosts.map(|host| format!("          - {host}:{port}")));
+        if targets.is_empty() {
+            return String::new();
+        }
+
+        // A string of JSON is also one of YAML.
+        let cluster = serde_json::json!(self.hosts.name);
+        let name = serde_json::json!(format!("{job}-{}", self.hosts.name));
+        format!(
+            "  - job_name: {name}
+    scrape_interval: 10s
     scheme: https
     tls_config:
       ca_file: {AUTHORITY_FILE}
     authorization:
       credentials_file: {METRICS_TOKEN_FILE}
     static_configs:
-      - targets:
-{targets}",
-                server.unit
-            )
-        };
-        let jobs: String = self.hosts.tiers().map(job).collect();
+      - labels:
+          job: {job}
+          cluster: {cluster}
+        targets:
+{targets}"
+        )
+    }
+
+    /// A file for Prometheus's `scrape_config_files`, and the files that it names.
+    pub(super) fn prometheus(&self) -> Result<Files, Error> {
+        let mut jobs = String::new();
+        for (server, tier) in self.hosts.tiers() {
+            jobs += &self.scrape_job(
+                server.unit,
+                tier.nodes.iter().map(|node| &node.host),
+                server.http_port,
+            );
+        }
+        let load_balancers = self.hosts.tiers().flat_map(|(_, tier)| &tier.load_balancers);
+        jobs +=
+            &self.scrape_job("tercet-load-balancer", load_balancers, LOAD_BALANCER_METRICS_PORT);
+
         Ok(Files::from([
             ("scrape.yml".to_owned(), format!("scrape_configs:\n{jobs}")),
             (AUTHORITY_FILE.to_owned(), self.authority.trusted().to_owned()),
             (METRICS_TOKEN_FILE.to_owned(), self.secret(METRICS_TOKEN_FILE)?),
         ]))
     }
+}
+
+/// The URL of a proxy can have a password.
+fn is_secret(variable: &str, value: &str) -> bool {
+    ["_KEY", "_SECRET", "_TOKEN", "_PASSWORD"].iter().any(|end| variable.ends_with(end))
+        || value.contains('@')
 }
 
 /// Whether clients come through a load balancer, which may be the operator's own.
@@ -323,4 +381,14 @@ fn table<const N: usize>(entries: [(&str, Value); N]) -> Table {
 
 fn lines(lines: impl Iterator<Item = String>) -> String {
     lines.map(|line| line + "\n").collect()
+}
+
+/// The error names the line, but does not quote it, because it may hold a secret.
+pub(super) fn read_toml<T: serde::de::DeserializeOwned>(file: &Path) -> Result<T, Error> {
+    let text = std::fs::read_to_string(file).map_err(Error::on(file))?;
+    toml::from_str(&text).map_err(|error| {
+        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+        let line = before.matches('\n').count() + 1;
+        Error::Other(format!("{}, line {line}: {}", file.display(), error.message()))
+    })
 }

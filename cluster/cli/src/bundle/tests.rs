@@ -26,6 +26,8 @@ fn bundles(settings: &str) -> Result<BTreeMap<String, Bundle>, Error> {
     for name in names(files) {
         std::fs::write(secrets.join(&name), name.to_uppercase()).expect("it is written");
     }
+    std::fs::write(secrets.join("environment.toml"), "AWS_SECRET_ACCESS_KEY = 'a\"b'")
+        .expect("it is written");
     let site =
         rcgen::generate_simple_self_signed(["sqs.example".to_owned()]).expect("a certificate");
     let site = format!("SITE.PEM\n{}{}", site.cert.pem(), site.signing_key.serialize_pem());
@@ -47,8 +49,8 @@ fn a_host_gets_only_the_secrets_that_it_needs() {
         ("a", [true, false, true, false], 1),
         ("c", [true, true, true, false], 2),
         ("d", [false, true, true, false], 1),
-        ("lb", [false; 4], 1),
-        ("pay", [false, false, false, true], 1),
+        ("lb", [false; 4], 2),
+        ("pay", [false, false, false, true], 2),
     ] {
         let text = to_toml(&bundles[host]).expect("it is TOML");
         assert_eq!(secrets.map(|secret| text.contains(secret)), expected, "{host}");
@@ -61,7 +63,7 @@ fn a_host_gets_only_the_secrets_that_it_needs() {
 #[test]
 fn a_setting_is_honoured_or_refused() {
     let settings = "queue = { backup-target = 's3://b/p', public-url = 'https://other' }
-                    environment = { AWS_SECRET_ACCESS_KEY = 'a\"b' }";
+                    environment = { AWS_REGION = 'r' }";
     let all = bundles(settings).expect("the bundles");
     let node = all["a"].queue.as_ref().expect("a queue node");
     assert_eq!(node.settings["public-url"].as_str(), Some("https://other"));
@@ -72,6 +74,7 @@ fn a_setting_is_honoured_or_refused() {
         "queue.restore = 'b@1'",
         "app.journal-topic = 'not-granted'",
         "app.data = '/srv'",
+        "environment.AWS_SESSION_TOKEN = 'not for Git'",
         "environment.TERCET_NODE = '7'",
         "environment.A = \"two\\nlines\"",
     ] {
@@ -88,10 +91,7 @@ fn a_number_is_never_given_twice_and_the_next_commands_name_it() {
     let added = tier.add(&names("c,d"), &[]).expect("they are free");
     assert_eq!(
         Change::of_members(&APP, &removed, &added).commands,
-        [
-            "tercet node replace a3 --name a4 --address c:7401",
-            "tercet node add --name a5 --address d:7401"
-        ]
+        ["tercet node replace c:7401 --app --address c", "tercet node add --app --address d"]
     );
 }
 

@@ -36,7 +36,7 @@ pub(super) async fn reconcile(
     }
     join_nodes(options, plan, NodeKind::App).await?;
     apply_roles(api, plan, &keys).await?;
-    tercet(&["cluster", "health"]).await.map(drop)
+    tercet(&["cluster", "status", "--wait=0s"]).await.map(drop)
 }
 
 /// Adds the nodes that are new. It removes no node but those that the plan replaces.
@@ -71,7 +71,10 @@ fn join_command<'a>(
         None if holders.contains(&node.name) => return None,
         None => vec!["node", "add"],
     };
-    command.extend(["--name", node.name.as_str(), "--address", node.address.as_str()]);
+    command.extend(["--address", node.address.as_str()]);
+    if NodeEntry::kind_of(&node.name) == NodeKind::App {
+        command.push("--app");
+    }
     Some(command)
 }
 
@@ -219,7 +222,7 @@ mod tests {
             ("1 3 5", "1 3 5", None),
         ] {
             let command = join_command(&node, &words(members), &words(holders));
-            let expected = expected.map(|start| format!("{start} --name 5 --address h:1"));
+            let expected = expected.map(|start| format!("{start} --address h:1"));
             assert_eq!(command.map(|command| command.join(" ")), expected, "{members}");
         }
     }

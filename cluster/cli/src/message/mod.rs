@@ -51,7 +51,7 @@ pub(crate) enum MessageCommand {
     /// if any is refused.
     #[command(after_help = "Examples:
   tercet message delete orders bb1a05ba-0100-4c1e-9f3a-000100000007
-  tercet message delete orders --tenant acme
+  tercet message delete orders --group acme
   tercet message search orders --attribute customer=acme -n 0 --ids | tercet message delete orders -")]
     Delete {
         #[command(flatten)]
@@ -70,7 +70,7 @@ pub(crate) enum MessageCommand {
     /// Move messages to another queue by their ids, or all of a tenant. Exits with 1 if any is refused.
     #[command(after_help = "Examples:
   tercet message move orders bb1a05ba-0100-4c1e-9f3a-000100000007 --to dead
-  tercet message move orders --tenant acme --to parked")]
+  tercet message move orders --group acme --to parked")]
     Move {
         #[command(flatten)]
         selection: Selection,

@@ -53,12 +53,9 @@ pub(crate) struct SearchOptions {
     /// Only messages with this text in their bodies.
     #[arg(long, value_name = "TEXT")]
     body: Option<String>,
-    /// Only messages of this message group.
+    /// Only messages with this MessageGroupId: the message group in a FIFO queue, the tenant in a standard queue.
     #[arg(long)]
     group: Option<String>,
-    /// Only messages of this tenant, which is the MessageGroupId in a standard queue.
-    #[arg(long)]
-    tenant: Option<String>,
     /// Only dead letters of this queue.
     #[arg(long, value_name = "QUEUE")]
     from: Option<String>,
@@ -89,11 +86,14 @@ pub(super) async fn run(
     if options.ids && output == Output::Json {
         return Err(Error::InvalidArgument("--ids prints no JSON; leave out -o json".to_owned()));
     }
+
+    let (group, tenant) =
+        crate::names::group_or_tenant(&options.queue, options.group.unwrap_or_default());
     let filter = MessageFilter {
         attributes: options.attributes.into_iter().collect(),
         body_contains: options.body.unwrap_or_default().into(),
-        group: options.group.unwrap_or_default(),
-        tenant: options.tenant.unwrap_or_default(),
+        group,
+        tenant,
         origin_queue: options.from.unwrap_or_default(),
         sent_from_ms: options.since.unwrap_or_default(),
         min_times_received: options.min_received.unwrap_or_default(),

@@ -13,7 +13,7 @@ pub(crate) struct TenantOptions {
     /// Instead of ids: all messages with this MessageGroupId that are visible or in backoff. The cluster goes on
     /// if the command is interrupted; `tercet queue redrive cancel` stops it.
     // The conflict also makes the ids optional.
-    #[arg(long, conflicts_with = "ids", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long = "group", value_name = "GROUP", conflicts_with = "ids", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     tenant: Option<String>,
     /// Only count the messages of the tenant.
     #[arg(long, requires = "tenant", conflicts_with = "ids")]

@@ -19,19 +19,19 @@ use super::placement::{
     ZoneRule, apply_moves, join_directory, leave_directory, replacement_moves, responding_nodes,
     spread_directory, wait_for_placement, warn_of_zones,
 };
-use super::{busy_queues, plan};
+use super::{busy_queues, names, plan};
 use crate::admin::{NodeView, missing_majority, placement};
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::connection;
 use crate::error::Error;
 use crate::limits::{CHANGE_TIMEOUT, POLL_INTERVAL, STATUS_POLL_INTERVAL};
 use crate::local;
-use crate::output::{Output, Progress, Record, note};
+use crate::output::{Output, Progress, Record, note, with_hosts};
 use crate::target::CommonOptions;
 
 /// Prints the result of a command about a node.
 fn print_result(output: Output, node: &str, text: &str) {
-    output.result(text, &Record::default().with("node", node).with("result", text));
+    output.result(&with_hosts(text), &Record::default().with("node", node).with("result", text));
 }
 
 pub(super) async fn add(
@@ -247,8 +247,9 @@ async fn replace_in_place(
         members.change(shard, ShardChange::RemoveLost { node }).await?;
     }
     note(&format!(
-        "node {node} removed. If this command is interrupted now, continue with: tercet node add --name \
-         {name} --address {grpc}"
+        "node {node} removed. If this command is interrupted now, continue with: tercet node add{app} \
+         --address {grpc}",
+        app = if NodeEntry::kind_of(node) == NodeKind::App { " --app" } else { "" }
     ));
     let progress = &mut Progress::default();
     join_directory(members, successor, progress).await?;
@@ -268,6 +269,13 @@ pub(super) async fn transfer_leader(
     is_app: bool,
 ) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
+    let to = match to {
+        Some(to) if is_app => Some(names::resolve_among(&cluster.app, to)?),
+        Some(to) => Some(names::resolve(&cluster, to)?),
+        None => None,
+    };
+    let to = to.as_deref();
+
     let leader = transfer_candidates(&cluster, to, is_app)?.transfer_leader(shard, to).await?;
     print_result(options.output, &leader, &format!("node {leader} leads shard {shard}"));
     Ok(true)
@@ -346,14 +354,31 @@ async fn spread_leaders(members: &Members<'_>) -> Result<usize, Error> {
     Ok(transfers.len())
 }
 
-/// Prints whether a node may stop now.
+/// Prints whether the nodes of a host may stop now.
 pub(super) async fn check_stop(
     options: &CommonOptions,
-    node: &str,
+    given: &str,
     wait: Duration,
 ) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
-    let members = Members::of_node(&cluster, node)?;
+    let first = names::resolve(&cluster, given)?;
+    if !check_stop_of(options, &cluster, &first, wait).await? {
+        return Ok(false);
+    }
+
+    match cluster.app.iter().find(|it| it.node != first && names::is_meant(it, given)) {
+        Some(second) => check_stop_of(options, &cluster, &second.node, wait).await,
+        None => Ok(true),
+    }
+}
+
+async fn check_stop_of(
+    options: &CommonOptions,
+    cluster: &ClusterFile,
+    node: &str,
+    wait: Duration,
+) -> Result<bool, Error> {
+    let members = Members::of_node(cluster, node)?;
     let until = Instant::now() + wait;
     loop {
         let views = members.statuses().await;
@@ -366,7 +391,7 @@ pub(super) async fn check_stop(
                 format!("node {node} must not stop now\n  {}", reasons.join("\n  "))
             };
             let record = Record::default().with("node", node).with("can_stop", is_safe);
-            options.output.result(&text, &record.with("reasons", reasons));
+            options.output.result(&with_hosts(&text), &record.with("reasons", reasons));
             return Ok(is_safe);
         }
         sleep(STATUS_POLL_INTERVAL).await;

@@ -23,7 +23,7 @@ use crate::error::Error;
 use crate::limits::{
     CATCH_UP_TIMEOUT, CHANGE_ATTEMPT_TIMEOUT, CHANGE_TIMEOUT, RESTART_TIMEOUT, STATUS_POLL_INTERVAL,
 };
-use crate::output::Progress;
+use crate::output::{Progress, host_name};
 
 /// The wait after a leader transfer was requested. It is about as long as an election takes, so
 /// that the transfer is not requested twice.
@@ -68,7 +68,7 @@ impl<'a> Members<'a> {
     }
 
     pub(super) fn address(&self, node: &str) -> Result<&'a str, Error> {
-        let names = || self.nodes.iter().map(|entry| entry.node.as_str()).collect::<Vec<_>>();
+        let names = || self.nodes.iter().map(|entry| host_name(&entry.node)).collect::<Vec<_>>();
         let entry = self.nodes.iter().find(|entry| entry.node == node);
         entry
             .map(|entry| entry.grpc.as_str())

@@ -11,6 +11,7 @@
 mod busy_queues;
 mod commands;
 mod members;
+mod names;
 mod new_node;
 mod placement;
 mod plan;
@@ -27,7 +28,7 @@ pub(crate) use self::recover::{RecoverOptions, recover};
 pub use self::units::{NewUnit, add_unit, list_units, move_unit};
 use crate::cluster_dir::NodeKind;
 use crate::error::Error;
-use crate::output::{Confirmation, Record};
+use crate::output::{Confirmation, Record, with_hosts};
 use crate::status::ClusterView;
 use crate::target::CommonOptions;
 
@@ -40,7 +41,7 @@ pub(crate) enum NodeCommand {
     /// Add a node. It takes its share of the shards. In a local cluster, this also starts the node.
     #[command(after_help = "Examples:
   tercet node add --dir /var/tmp/test
-  tercet node add --server 10.0.0.1:7101 --name 4 --address 10.0.0.4:7101")]
+  tercet node add --address queue4")]
     Add {
         #[command(flatten)]
         new: NewNode,
@@ -51,18 +52,18 @@ pub(crate) enum NodeCommand {
         zones: ZoneRule,
     },
     /// Give a standby node its share of the shards.
-    #[command(after_help = "Example: tercet node promote 4")]
+    #[command(after_help = "Example: tercet node promote queue4")]
     Promote {
-        /// Name of the node.
+        /// Host of the node. For a payment node beside a queue node, add its port, as in queue2:7401.
         node: String,
         #[command(flatten)]
         zones: ZoneRule,
     },
     /// Remove a node from all shards after other nodes have copied its replicas. In a local
     /// cluster, this also stops the node.
-    #[command(after_help = "Example: tercet node remove 2")]
+    #[command(after_help = "Example: tercet node remove queue2")]
     Remove {
-        /// Name of the node.
+        /// Host of the node. For a payment node beside a queue node, add its port, as in queue2:7401.
         node: String,
         #[command(flatten)]
         zones: ZoneRule,
@@ -72,9 +73,9 @@ pub(crate) enum NodeCommand {
     /// Replace a lost node by a new, empty one.
     #[command(after_help = "Examples:
   tercet node replace 2 --dir /var/tmp/test
-  tercet node replace 2 --name 6 --address 10.0.0.6:7101")]
+  tercet node replace queue2 --address queue5")]
     Replace {
-        /// Name of the lost node.
+        /// Host of the lost node. For a payment node beside a queue node, add its port, as in queue2:7401.
         node: String,
         #[command(flatten)]
         new: NewNode,
@@ -83,23 +84,23 @@ pub(crate) enum NodeCommand {
         #[command(flatten)]
         confirmation: Confirmation,
     },
-    /// Move all leaders away from a node. It leads no shard until `node undrain`, even after a
-    /// restart.
-    #[command(after_help = "Example: tercet node drain 2")]
+    /// Move all leaders away from a node. Until `node undrain`, even after a restart, it leads a shard
+    /// only while no other node can.
+    #[command(after_help = "Example: tercet node drain queue2")]
     Drain {
-        /// Name of the node.
+        /// Host of the node. For a payment node beside a queue node, add its port, as in queue2:7401.
         node: String,
     },
     /// Allow a drained node to lead shards again.
-    #[command(after_help = "Example: tercet node undrain 2")]
+    #[command(after_help = "Example: tercet node undrain queue2")]
     Undrain {
-        /// Name of the node.
+        /// Host of the node. For a payment node beside a queue node, add its port, as in queue2:7401.
         node: String,
     },
     /// Check whether a node can stop now: every shard must keep a majority. Exits with 1 if not.
-    #[command(after_help = "Example: tercet node check-stop 2 --wait 5m")]
+    #[command(after_help = "Example: tercet node check-stop queue2 --wait 5m")]
     CheckStop {
-        /// Name of the node.
+        /// The host. Both servers are checked if it runs both.
         node: String,
         /// Maximum time to wait until the node can stop. The check fails at once if the node is the
         /// only voter of a shard.
@@ -119,22 +120,29 @@ pub(crate) async fn run(options: &CommonOptions, command: NodeCommand) -> Result
         NodeCommand::Add { new, standby, zones } => {
             commands::add(options, &new, standby, zones).await
         }
-        NodeCommand::Promote { node, zones } => commands::promote(options, &node, zones).await,
+        NodeCommand::Promote { node, zones } => {
+            commands::promote(options, &find(options, &node).await?, zones).await
+        }
         NodeCommand::Remove { node, zones, confirmation } => {
-            options.cluster.select().await?;
-            confirmation.confirm(&format!("Remove node {node}? Its name cannot be used again."))?;
+            let node = find(options, &node).await?;
+            confirmation.confirm(&with_hosts(&format!("Remove node {node} for good?")))?;
             commands::remove(options, &node, zones).await
         }
         NodeCommand::Replace { node, new, zones, confirmation } => {
-            options.cluster.select().await?;
-            confirmation
-                .confirm(&format!("Replace node {node}? Its name cannot be used again."))?;
+            let node = find(options, &node).await?;
+            confirmation.confirm(&with_hosts(&format!("Replace node {node} for good?")))?;
             commands::replace(options, &node, &new, zones).await
         }
-        NodeCommand::Drain { node } => commands::drain(options, &node).await,
-        NodeCommand::Undrain { node } => commands::undrain(options, &node).await,
+        NodeCommand::Drain { node } => commands::drain(options, &find(options, &node).await?).await,
+        NodeCommand::Undrain { node } => {
+            commands::undrain(options, &find(options, &node).await?).await
+        }
         NodeCommand::CheckStop { node, wait } => commands::check_stop(options, &node, wait).await,
     }
+}
+
+async fn find(options: &CommonOptions, given: &str) -> Result<String, Error> {
+    names::resolve(&options.cluster.nodes().await?, given)
 }
 
 /// Commands of `tercet shard`.
@@ -155,7 +163,7 @@ pub(crate) enum ShardCommand {
         on: Vec<String>,
     },
     /// Move the replicas of a queue shard to other nodes.
-    #[command(after_help = "Example: tercet shard move 2 --to 4,5,6")]
+    #[command(after_help = "Example: tercet shard move 2 --to queue4,queue5,queue6")]
     Move {
         /// Number of the shard.
         #[arg(value_parser = clap::value_parser!(u32).range(1..))]
@@ -165,11 +173,11 @@ pub(crate) enum ShardCommand {
         to: Vec<String>,
     },
     /// Move the leader of a shard to another node.
-    #[command(after_help = "Example: tercet shard transfer-leader 1 --to 3")]
+    #[command(after_help = "Example: tercet shard transfer-leader 1 --to queue3")]
     TransferLeader {
         /// Number of the shard.
         shard: u32,
-        /// Name of the node [default: the one with the longest log that is not drained].
+        /// Host of the node [default: the one with the longest log that is not drained].
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
         /// The shard belongs to the app. Queue and app number their shards separately.

@@ -1,40 +1,35 @@
 //! The node that `tercet node add` or `replace` brings into the cluster. In a local cluster
 //! (processes on this machine), this command starts the node. In any other cluster, the operator
-//! has started it and gives its name and address.
+//! has started it and gives its address.
+
+use tokio::time::{Instant, sleep};
 
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
-use crate::local;
-use crate::output::note;
+use crate::limits::{RESTART_TIMEOUT, STATUS_POLL_INTERVAL};
+use crate::output::{note, remember_host};
 use crate::target::CommonOptions;
+use crate::{admin, connection, local};
 
 /// Options that name the new node.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct NewNode {
-    /// Name of the running, empty node: a number that no node ever had; with an `a` before it for
-    /// an app node.
-    #[arg(long, value_name = "NODE", requires = "address")]
-    name: Option<String>,
-    /// gRPC address of the running node.
-    #[arg(long, value_name = "HOST:PORT", requires = "name")]
+    /// Host of the running, empty node, with its gRPC port if that differs from the others'.
+    #[arg(long, value_name = "HOST[:PORT]")]
     address: Option<String>,
-    /// In a local cluster, start an app node instead of a queue node.
-    #[arg(long, conflicts_with = "name")]
+    /// It is a node of the payment server.
+    #[arg(long)]
     app: bool,
 }
 
 impl NewNode {
-    pub(super) fn kind(&self) -> NodeKind {
-        match &self.name {
-            Some(name) => NodeEntry::kind_of(name),
-            None if self.app => NodeKind::App,
-            None => NodeKind::Queue,
-        }
+    pub(super) const fn kind(&self) -> NodeKind {
+        if self.app { NodeKind::App } else { NodeKind::Queue }
     }
 
     /// Whether this command starts the node.
     pub(super) const fn is_local(&self) -> bool {
-        self.name.is_none()
+        self.address.is_none()
     }
 
     /// Starts the node if the cluster is local, in the zone of its `predecessor`. Returns all nodes of the cluster including the new
@@ -45,19 +40,60 @@ impl NewNode {
         kind: NodeKind,
         predecessor: Option<&str>,
     ) -> Result<(ClusterFile, NodeEntry), Error> {
-        if let (Some(name), Some(address)) = (&self.name, &self.address) {
-            return with_node(options.cluster.nodes().await?, kind, name, address);
+        if self.app && kind != NodeKind::App {
+            let reason =
+                "that is a queue node; name a payment node with its port, as in queue2:7401";
+            return Err(Error::InvalidArgument(reason.to_owned()));
         }
+        if let Some(address) = &self.address {
+            let cluster = options.cluster.nodes().await?;
+            let address = with_port(address, cluster.of(kind));
+            return with_node(cluster, kind, &ask_for_name(&address, kind).await?, &address);
+        }
+
         let directory = options.cluster.local().map_err(|error| match error {
-            Error::Other(_) => {
-                Error::Other("name the new node with --name NODE --address HOST:PORT".to_owned())
-            }
+            Error::Other(_) => Error::Other("name the new node with --address HOST".to_owned()),
             other => other,
         })?;
         let entry = local::start_new_node(&directory, kind, predecessor).await?;
         note(&format!("node {} started (pid {}, {})", entry.node, entry.pid, entry.grpc));
         Ok((directory.cluster()?, entry))
     }
+}
+
+fn with_port(address: &str, others: &[NodeEntry]) -> String {
+    match others.first().and_then(|other| other.grpc.rsplit_once(':')) {
+        Some((_, port)) if !address.contains(':') => format!("{address}:{port}"),
+        _ => address.to_owned(),
+    }
+}
+
+/// The node may still be starting.
+async fn ask_for_name(address: &str, kind: NodeKind) -> Result<String, Error> {
+    if kind == NodeKind::App {
+        connection::mark_as_app(address);
+    }
+
+    let until = Instant::now() + RESTART_TIMEOUT;
+    let node = loop {
+        match admin::status(address).await {
+            Ok(status) => break status.node,
+            Err(reason) if Instant::now() > until => {
+                return Err(Error::Other(format!(
+                    "no new node answers at {address}: {reason}; start it first"
+                )));
+            }
+            Err(_) => sleep(STATUS_POLL_INTERVAL).await,
+        }
+    };
+
+    remember_host(&node, address);
+    if NodeEntry::kind_of(&node) != kind {
+        return Err(Error::Other(format!(
+            "node {node} is no {kind} node; a payment node needs --app"
+        )));
+    }
+    Ok(node)
 }
 
 /// Adds a running node to the list of nodes. It may be listed already under the same address, if an

@@ -24,7 +24,7 @@ use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::connection;
 use crate::error::Error;
 use crate::limits::LIST_PAGE_SIZE;
-use crate::output::{Confirmation, Progress, Record, note};
+use crate::output::{Confirmation, Progress, Record, host_name, note, with_hosts};
 use crate::queue::all_queues;
 use crate::target::{CommonOptions, all_pages};
 use crate::units::format_time_ms;
@@ -32,7 +32,7 @@ use crate::units::format_time_ms;
 /// Options of `tercet recover`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RecoverOptions {
-    /// The nodes whose data is lost for good: queue nodes, or app nodes. They can never return.
+    /// The nodes whose data is lost for good, by their hosts or numbers: queue nodes, or app nodes. They can never return.
     #[arg(long, value_name = "NODES", value_delimiter = ',', required = true)]
     lost: Vec<String>,
     /// Start a queue shard without any survivor again, empty. Its queues and topics are lost.
@@ -50,11 +50,14 @@ pub(crate) async fn recover(
     options: &CommonOptions,
     recover: RecoverOptions,
 ) -> Result<bool, Error> {
-    let kind = kind_of_all(&recover.lost)?;
     let cluster = options.cluster.nodes().await?;
+    let lost = recover.lost.iter().map(|given| super::names::resolve(&cluster, given));
+    let lost = lost.collect::<Result<Vec<_>, _>>()?;
+    let kind = kind_of_all(&lost)?;
+
     let members = Members::of_kind(&cluster, kind);
     let views = members.statuses().await;
-    let mut lost: BTreeSet<String> = recover.lost.into_iter().collect();
+    let mut lost: BTreeSet<String> = lost.into_iter().collect();
     check_names(&cluster, &views, &lost)?;
     let losses = find_losses(&survivors(&views, &lost)?, &lost);
     // An interrupted run may have removed some of them.
@@ -66,7 +69,7 @@ pub(crate) async fn recover(
     let record = Record::default().with("lost_nodes", Vec::from_iter(lost.clone()));
     let record = record.with("may_be_lost", report.clone());
     let plan = match (report.is_empty(), lost.is_empty()) {
-        (false, _) => report.join("\n"),
+        (false, _) => with_hosts(&report.join("\n")),
         (true, false) => "every shard has kept its majority, so nothing is lost".to_owned(),
         (true, true) => "these nodes were given up and removed before".to_owned(),
     };
@@ -77,7 +80,7 @@ pub(crate) async fn recover(
     note(&plan);
     check_survivors(kind, &losses, recover.abandon)?;
     if !lost.is_empty() {
-        let names = Vec::from_iter(lost.clone()).join(", ");
+        let names = lost.iter().map(|node| host_name(node)).collect::<Vec<_>>().join(", ");
         recover.confirmation.confirm(&format!("Give up nodes {names} for ever?"))?;
         give_up(&members, &views, &lost).await?;
     }

@@ -34,6 +34,7 @@ pub async fn add_unit(
     nodes: &[String],
 ) -> Result<NewUnit, Error> {
     let members = Members::of_kind(cluster, kind);
+    let nodes = &super::names::resolve_all(cluster.of(kind), nodes)?[..];
     let ((_, placement), live) = (wait_for_placement(&members).await?, live_nodes(&members).await?);
     let nodes = match nodes {
         [] => placement.new_unit(&live),
@@ -57,6 +58,7 @@ pub async fn move_unit(
     nodes: &[String],
 ) -> Result<(), Error> {
     let members = Members::of_kind(cluster, kind);
+    let nodes = &super::names::resolve_all(cluster.of(kind), nodes)?[..];
     let views = members.statuses().await;
     let mut placement = placement(&views);
     let mut shards = known_shards(&views);

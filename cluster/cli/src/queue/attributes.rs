@@ -74,7 +74,9 @@ impl<const ONLY_OVERRIDES: bool> SingleValueOptions<ONLY_OVERRIDES> {
     }
 
     fn attributes() -> impl Iterator<Item = &'static Attribute> {
-        ATTRIBUTES.iter().filter(|attribute| attribute.can_be_overridden() || !ONLY_OVERRIDES)
+        // `queue pause` is the one way to pause.
+        let options = ATTRIBUTES.iter().filter(|attribute| attribute.name != "paused");
+        options.filter(|attribute| attribute.can_be_overridden() || !ONLY_OVERRIDES)
     }
 }
 
@@ -108,6 +110,8 @@ impl<const ONLY_OVERRIDES: bool> clap::FromArgMatches for SingleValueOptions<ONL
 /// The option `--NAME VALUE`, or for a switch the flags `--NAME` and `--no-NAME`.
 fn options_for(attribute: &'static Attribute) -> Vec<Arg> {
     let option = Arg::new(attribute.name).long(attribute.name).help(attribute.help);
+    // Only users of CMQ need it.
+    let option = option.hide_short_help(attribute.name == "rewind");
     let value_name = match attribute.field {
         Field::Messages(_) | Field::Limit(_) => "MESSAGES",
         Field::Bytes(_) => "BYTES",

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use crate::error::Error;
 use crate::limits::{FULL_SEND_BYTES, MAX_MESSAGES_PER_CALL};
 use crate::message::{StateOption, peeked_records, with_message};
+use crate::names::group_or_tenant;
 use crate::output::{Output, Record, note};
 use crate::units::{self, millis};
 
@@ -128,24 +129,18 @@ pub(crate) struct SendOptions {
     #[arg(long, value_name = "DURATION", value_parser = units::duration)]
     delay: Option<Duration>,
     /// Header of the messages, which only consumers of gRPC see. Repeatable.
-    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_name_value)]
+    #[arg(long = "header", hide_short_help = true, value_name = "NAME=VALUE", value_parser = parse_name_value)]
     headers: Vec<(String, String)>,
     /// Attribute of the messages, as consumers of SQS see it. TYPE is String by default.
     /// tercet.priority, tercet.deliver-at, tercet.unique-key and tercet.unique-mode control the
     /// delivery. Repeatable.
     #[arg(long = "attribute", value_name = "NAME[:TYPE]=VALUE", value_parser = parse_attribute)]
     attributes: Vec<MessageAttribute>,
-    /// MessageGroupId of the messages, as in SQS: it means --group in a FIFO queue, and --tenant in a
-    /// standard queue.
-    #[arg(long, value_name = "ID", conflicts_with_all = ["group", "tenant"])]
-    message_group_id: Option<String>,
-    /// Tenant of the messages. Tenants with the same priority are served round-robin.
-    #[arg(long, default_value = "", hide_default_value = true)]
-    tenant: String,
     /// Priority, 0 to 9; higher ones are delivered first [default: 4].
     #[arg(long)]
     priority: Option<u32>,
-    /// Message group: its messages are delivered in order, one after another.
+    /// MessageGroupId, as in SQS. A FIFO queue delivers a group in order; a standard queue serves the groups, its
+    /// tenants, in turn.
     #[arg(long, default_value = "", hide_default_value = true)]
     group: String,
     /// Deduplication id of a single message. The queue keeps one message with it per deduplication
@@ -159,23 +154,9 @@ pub(super) async fn send(
     output: Output,
     options: SendOptions,
 ) -> Result<(), Error> {
-    let SendOptions {
-        queue,
-        bodies,
-        delay,
-        headers,
-        attributes,
-        message_group_id,
-        tenant,
-        priority,
-        group,
-        dedup_id,
-    } = options;
-    let (group, tenant) = match message_group_id {
-        Some(id) if queue.ends_with(".fifo") => (id, tenant),
-        Some(id) => (group, id),
-        None => (group, tenant),
-    };
+    let SendOptions { queue, bodies, delay, headers, attributes, priority, group, dedup_id } =
+        options;
+    let (group, tenant) = group_or_tenant(&queue, group);
     bodies.check_dedup_id(&dedup_id)?;
     if !dedup_id.is_empty() {
         let attributes = client.get_queue(&queue).await.map_err(Error::queue(&queue))?.attributes;

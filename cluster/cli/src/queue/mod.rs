@@ -91,13 +91,13 @@ pub(crate) enum QueueCommand {
     #[command(after_help = "Examples:
   tercet queue override orders --max-rate 1/s --for 2h
   tercet queue override orders --retention 8d
-  tercet queue override orders --tenant acme --max-in-flight 1
+  tercet queue override orders --group acme --max-in-flight 1
   tercet queue override orders --remove max-rate
   tercet queue override orders --clear")]
     Override(OverrideOptions),
     /// Stop the deliveries of a queue or a tenant. Sends go on, and so does the retention. A deployment
     /// does not undo it.
-    #[command(after_help = "Example: tercet queue pause orders --tenant acme --for 1h")]
+    #[command(after_help = "Example: tercet queue pause orders --group acme --for 1h")]
     Pause {
         #[command(flatten)]
         subject: Subject,
@@ -118,7 +118,7 @@ pub(crate) enum QueueCommand {
     /// Send messages from arguments, files or standard input.
     #[command(after_help = "Examples:
   tercet queue send orders '{\"order\": 7}'
-  tercet queue send orders urgent --message-group-id acme --attribute tercet.priority=9
+  tercet queue send orders urgent --group acme --attribute tercet.priority=9
   tercet queue send orders --lines --file orders.jsonl")]
     Send(SendOptions),
     /// Receive messages. Without --ack they return to the queue after the visibility timeout. Exits with 1

@@ -23,7 +23,7 @@ pub(crate) struct OverrideOptions {
     /// Remove the override of this setting, such as max-rate. Repeatable.
     #[arg(long, value_name = "SETTING")]
     remove: Vec<String>,
-    /// Remove all overrides of the queue and its tenants, or with --tenant those of that tenant.
+    /// Remove all overrides of the queue and its tenants, or with --group those of that tenant.
     #[arg(long, conflicts_with = "remove")]
     clear: bool,
     #[command(flatten)]
@@ -36,7 +36,7 @@ pub(crate) struct Subject {
     /// Name of the queue.
     queue: String,
     /// Only the messages with this MessageGroupId.
-    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long = "group", value_name = "GROUP", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     tenant: Option<String>,
 }
 
@@ -129,7 +129,7 @@ pub(super) async fn set_paused(
     }
     if !is_paused && tenant.is_none() {
         for tenant in before.paused_tenants() {
-            note(&format!("tenant {tenant:?} is still paused; resume it with --tenant"));
+            note(&format!("tenant {tenant:?} is still paused; resume it with --group"));
         }
     }
     Ok(())

@@ -43,7 +43,7 @@ pub(crate) enum RedriveCommand {
         #[arg(long = "attribute", value_name = "NAME=VALUE", value_parser = parse_name_value)]
         attributes: Vec<(String, String)>,
         /// Only messages with this MessageGroupId, also those in backoff.
-        #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        #[arg(long = "group", value_name = "GROUP", value_parser = clap::builder::NonEmptyStringValueParser::new())]
         tenant: Option<String>,
         /// Maximum number of messages; 0 = all.
         #[arg(long, default_value_t = 0, value_name = "MESSAGES")]

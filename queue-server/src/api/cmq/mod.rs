@@ -22,7 +22,7 @@ pub(crate) use self::error_map::{authentication_error, error_of, key_error};
 pub(crate) use self::errors::{CmqCode, CmqError, CmqResult, codes};
 pub(crate) use self::limits::*;
 use crate::service::{
-    self, CallClass, Caller, CountedCall, OVERLOADED, QueueService, ServiceError, ServiceOperation,
+    self, CallClass, Caller, OVERLOADED, QueueService, ServiceError, ServiceOperation,
     SettleRequest, Settlement,
 };
 
@@ -102,14 +102,9 @@ impl Cmq {
         reply.map_err(|_| codes::UNKNOWN)?.map_err(|error| error_of(&error, kind))
     }
 
-    /// Sheds a call under overload. Otherwise it counts as running, unless it `may_wait`.
-    pub(crate) fn admit(
-        &self,
-        caller: &Caller,
-        class: CallClass,
-        may_wait: bool,
-    ) -> CmqResult<Option<CountedCall>> {
-        let admitted = self.service.load_shedder().admit(caller, class, may_wait);
+    /// Sheds a call under overload.
+    pub(crate) fn admit(&self, caller: &Caller, class: CallClass) -> CmqResult<()> {
+        let admitted = self.service.load_shedder().admit(caller, class);
         admitted.map_err(|_| codes::THROTTLED.because(OVERLOADED))
     }
 

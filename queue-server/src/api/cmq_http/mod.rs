@@ -33,6 +33,7 @@ use bytes::Bytes;
 use tercet_net::{BodyError, Budget, BudgetPermit, ChargedBody, charge_response};
 use tercet_proto::traces;
 use tercet_replica::ClusterClock;
+use tercet_telemetry::CallId;
 use tokio::sync::oneshot;
 use tracing::{Instrument as _, Span};
 
@@ -155,14 +156,12 @@ impl CmqHttp {
     async fn run(&self, call: SignedCall) -> CmqResult<Fields> {
         let SignedCall { action, pairs, caller, body_bytes, idempotency_key } = call;
         let class = CallClass::of_action(action.name);
-        let running = match self.cmq.admit(&caller, class, action.is_long_poll()) {
-            Ok(running) => running,
-            Err(error) => {
-                drop(pairs);
-                self.cmq.service.load_shedder().hold_refusal(caller.name()).await;
-                return Err(error);
-            }
-        };
+        if let Err(error) = self.cmq.admit(&caller, class) {
+            drop(pairs);
+            self.cmq.service.load_shedder().hold_refusal(caller.name()).await;
+            return Err(error);
+        }
+
         let permit = self.charge(&caller, body_bytes)?;
         caller
             .count_or_delay_call(class != CallClass::Other)
@@ -175,7 +174,7 @@ impl CmqHttp {
         let task = async move {
             let key = idempotency_key.unwrap_or_default();
             let outcome = action.execute(&cmq, &caller, pairs, &key, client).await;
-            drop((permit, running));
+            drop(permit);
             // Fails if the client is gone.
             let _ = reply.send(outcome);
         };
@@ -217,7 +216,8 @@ fn encode(outcome: CmqResult<Fields>, request_id: &str) -> Bytes {
 }
 
 async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
-    let request_id = rand::random::<u64>().to_string();
+    let call_id = CallId::number(rand::random());
+    let request_id = call_id.text();
     let (parts, body) = request.into_parts();
     let request_body = api.buffers.read(peer_ip(&parts), body).await.map_err(|error| match error {
         BodyError::BudgetExhausted => codes::THROTTLED.because(&error.to_string()),
@@ -231,7 +231,8 @@ async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
     let call = request_body
         .and_then(|ChargedBody { bytes, permit: _permit }| api.authenticate(&parts, &bytes));
     let body = match call {
-        Ok(call) => {
+        Ok(mut call) => {
+            call.caller.origin.request_id = call_id;
             protect_connection(&parts.extensions, &call.caller);
             let traceparent = traces::header(&parts.headers);
             let span = tercet_proto::remote_span!(traceparent, "cmq.call", otel.kind = "server");

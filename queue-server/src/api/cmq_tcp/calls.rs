@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tercet_proto::queue::v1::Message;
 use tercet_queue_core::{NameKind, is_queue_name};
 use tercet_queue_directory::Permission;
+use tercet_telemetry::CallId;
 
 use super::wire::{self, Envelope};
 use super::{cmd, result};
@@ -58,7 +59,10 @@ pub(super) fn failed(request: &Envelope, error: &CmqError) -> Envelope {
 
 impl ClientCalls {
     pub(super) async fn handle(&self, request: &Envelope) -> Envelope {
-        match self.dispatch(request).await {
+        let mut calls = self.clone();
+        calls.caller.origin.request_id = CallId::number(request.request_id());
+
+        match calls.dispatch(request).await {
             Ok(response) => response,
             Err(error) => failed(request, &error),
         }
@@ -70,7 +74,7 @@ impl ClientCalls {
             cmd::DELETE | cmd::BATCH_DELETE => CallClass::Settle,
             _ => CallClass::Other,
         };
-        let _running = self.cmq.admit(&self.caller, class, matches!(class, CallClass::Receive))?;
+        self.cmq.admit(&self.caller, class)?;
         match request.cmd {
             cmd::SEND => self.send(request).await,
             cmd::BATCH_SEND => self.batch_send(request).await,

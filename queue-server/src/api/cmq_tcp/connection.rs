@@ -20,6 +20,7 @@ use prost::Message as _;
 use tercet_net::{
     Budget, BudgetPermit, MIN_COUNTED_RESPONSE_BYTES, PeerInfo, Schema, charge_response,
 };
+use tercet_telemetry::CallId;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -270,6 +271,7 @@ impl Connection {
             protocol: "cmq-tcp",
             address: self.peer.address.map(|peer| peer.ip()),
             has_tls: self.peer.has_tls,
+            request_id: CallId::number(request.request_id()),
         };
         let log_failure =
             |error: &CmqError| self.keys.log_failure(origin, &auth.secret_id, &error.text);

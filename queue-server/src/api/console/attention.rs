@@ -13,7 +13,7 @@ use super::{cluster, convert};
 
 pub(super) async fn show(Extension(console): Authenticated) -> JsonResult {
     let (list, mut queues) =
-        join(console.call(ListProblemsRequest {}), cluster::queues(&console)).await;
+        join(console.call(ListProblemsRequest::default()), cluster::queues(&console)).await;
     let list = list?;
     queues.sort_by_key(|queue| Reverse(queue.visible + queue.leased));
     let sum = |count: fn(&QueueOverview) -> u64| queues.iter().map(count).sum::<u64>();

@@ -7,6 +7,7 @@ use axum::{Extension, Json};
 use serde_json::{Value, json};
 use tercet_admin::BackupHealth;
 use tercet_admin::health::disk_problem;
+use tercet_admin::hosts::NodeHosts;
 use tercet_proto::admin::v1::{OutboxBacklog, QueueOverview};
 use tercet_queue_directory::Permission;
 
@@ -21,6 +22,8 @@ pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
     let mut cluster = snapshot(&console).await;
     cluster["caller"] = console.caller_json();
     cluster["is_test_server"] = json!(console.is_test_server);
+    cluster["name"] = json!(console.cluster_name);
+    cluster["public_url"] = json!(console.public_url);
     if !console.caller.may(Permission::Read, "") {
         for field in ["reasons", "warnings", "outbox"] {
             cluster[field] = json!([]);
@@ -46,14 +49,20 @@ async fn snapshot(console: &ConsoleRequest) -> Value {
     let (_, outbox) = service::overview(&console.service, PEER_TIMEOUT).await;
     let backlogs = outbox.iter().filter(|pair| pair.waiting > 0).map(backlog_json);
     let backlogs: Vec<Value> = backlogs.collect();
+    let mut hosts = NodeHosts::new();
+    for view in &views {
+        hosts.insert(&view.node.to_string(), &view.grpc);
+    }
+
     let snapshot = json!({
         "served_by": console.service.node().name(),
         "now_ms": now_ms(console),
         "health": health.summary(),
+        "is_unreachable": health.is_unreachable(),
         "reasons": health.reasons,
         "warnings": health.all_warnings(),
         "backup": health.backup.as_ref().map(backup_json),
-        "nodes": views.iter().map(node_json).collect::<Vec<_>>(),
+        "nodes": views.iter().map(|view| node_json(view, &hosts)).collect::<Vec<_>>(),
         "shards": shards.into_iter().map(|id| shard_json(&views, id)).collect::<Vec<_>>(),
         "outbox": backlogs,
     });
@@ -72,9 +81,9 @@ fn backup_json(backup: &BackupHealth) -> Value {
     json!({"number": backup.status.last_number, "age_ms": backup.age_ms})
 }
 
-fn node_json(view: &NodeView) -> Value {
-    let mut node =
-        json!({"node": view.node.to_string(), "grpc": view.grpc, "is_up": view.status.is_ok()});
+fn node_json(view: &NodeView, hosts: &NodeHosts) -> Value {
+    let number = view.node.to_string();
+    let mut node = json!({"node": number, "name": hosts.name(&number), "grpc": view.grpc, "is_up": view.status.is_ok()});
     let details = match &view.status {
         Err(error) => json!({"error": error}),
         Ok(status) => {

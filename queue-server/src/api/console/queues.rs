@@ -35,21 +35,25 @@ pub(super) struct QueueForm {
 #[serde(default)]
 pub(super) struct ListQuery {
     search: String,
-    /// A count by which the page sorts. If the list is cut, its largest values stay.
+    /// A count by which the page sorts. The first page has its largest values.
     largest: String,
+    /// The number of queues on the pages before this one.
+    skip: usize,
 }
 
 pub(super) async fn list(
     Extension(console): Authenticated,
-    Query(ListQuery { search, largest }): Query<ListQuery>,
+    Query(ListQuery { search, largest, skip }): Query<ListQuery>,
 ) -> Json<Value> {
     let search = search.to_ascii_lowercase();
     let mut queues = cluster::queues(&console).await;
     queues.retain(|queue| queue.queue.to_ascii_lowercase().contains(&search));
     let mut rows: Vec<Value> = queues.iter().map(convert::overview).collect();
     rows.sort_by_key(|row| Reverse(row.get(&largest).and_then(Value::as_u64)));
-    rows.truncate(MAX_ROWS as usize);
-    Json(json!({"total": queues.len(), "queues": rows}))
+
+    let rows: Vec<Value> = rows.into_iter().skip(skip).take(MAX_ROWS as usize).collect();
+    let next = Some(skip + rows.len()).filter(|next| *next < queues.len());
+    Json(json!({"total": queues.len(), "queues": rows, "next": next}))
 }
 
 pub(super) async fn show(

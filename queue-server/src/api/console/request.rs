@@ -33,6 +33,9 @@ pub(crate) struct Console {
     pub(super) connections: NodeConnections,
     /// Whether the node is `tercet dev`.
     pub(super) is_test_server: bool,
+    pub(super) cluster_name: Option<String>,
+    /// See [`Config::public_url`].
+    pub(super) public_url: Option<String>,
     /// The cached response of `/console/api/cluster`, and when it was computed.
     pub(super) snapshot: Mutex<Option<(Instant, Value)>>,
     /// Held while an audit runs. Only one may run at a time, because it reads every row.
@@ -68,6 +71,8 @@ impl Console {
             buffers: BodyBuffers::new(MAX_REQUEST_BYTES),
             connections,
             is_test_server: config.is_dev,
+            cluster_name: config.cluster_name.clone(),
+            public_url: config.public_url.clone(),
             snapshot: Mutex::default(),
             audit: Mutex::default(),
         }

@@ -19,6 +19,7 @@ use tercet_net::{
 use tercet_proto::credentials::{Credentials, ROLE_PREFIX};
 use tercet_proto::limits::MAX_WIRE_BYTES;
 use tercet_proto::{outcome, traces};
+use tercet_telemetry::CallId;
 use tonic::{Request, Status};
 use tracing::Instrument as _;
 
@@ -122,6 +123,7 @@ fn origin_of(headers: &HeaderMap, peer: &PeerInfo) -> Origin {
         protocol: "grpc",
         address: peer.client_address(headers),
         has_tls: peer.client_has_tls(headers),
+        request_id: CallId::random(),
     }
 }
 

@@ -19,6 +19,7 @@ use tercet_proto::codec::{BytesCodec, ExactCodec};
 use tercet_proto::limits::MAX_WIRE_BYTES;
 use tercet_proto::queue::v1::*;
 use tercet_proto::rpc::{Rpc, decode};
+use tercet_telemetry::REQUEST_ID_HEADER;
 use tonic::server::{Grpc, ServerStreamingService, UnaryService};
 use tonic::{Request, Response, Status};
 
@@ -30,7 +31,7 @@ use super::routing::{Audience, Routing};
 use super::{consume, exchange};
 use crate::api::limits::MAX_GRPC_LONG_CALLS;
 use crate::service::{
-    CallClass, Caller, CountedCall, LeaderCall, QueueService, ServiceOperation, ServiceResult,
+    CallClass, Caller, LeaderCall, QueueService, ServiceOperation, ServiceResult,
 };
 
 /// The only streaming method that tonic serves. It keeps the buffers of a stream at their largest
@@ -110,6 +111,7 @@ static METHODS: &[Method] = &[
     method::<OutboxStatusRequest>(),
     method::<QueuesRequest>(),
     method::<ListProblemsRequest>(),
+    method::<GetSettingsRequest>(),
     method::<AddMemberRequest>(),
     method::<PromoteMemberRequest>(),
     method::<RemoveMemberRequest>(),
@@ -155,7 +157,7 @@ fn run<'a, O: ServiceOperation + Rpc>(
     request: Bytes,
 ) -> StatusFuture<'a, Bytes> {
     Box::pin(async move {
-        let _running = admit::<O>(service, caller)?;
+        admit::<O>(service, caller)?;
         let reply = service.call(caller, decode::<O>(request)?).await?;
         Ok(reply.encode_to_vec().into())
     })
@@ -198,7 +200,7 @@ fn run_adapted<'a, O: ServiceOperation<Reply: AdaptedReply> + Rpc>(
     request: Bytes,
 ) -> StatusFuture<'a, Bytes> {
     Box::pin(async move {
-        let _running = admit::<O>(service, caller)?;
+        admit::<O>(service, caller)?;
         let mut reply = service.call(caller, decode::<O>(request)?).await?;
         reply.adapt()?;
         Ok(reply.encode_to_vec().into())
@@ -212,19 +214,16 @@ pub(super) async fn call_routed<O: ServiceOperation + LeaderCall + Rpc>(
     routing: Routing,
     operation: O,
 ) -> ServiceResult<O::Reply> {
-    let _running = admit::<O>(service, caller)?;
+    admit::<O>(service, caller)?;
     routing.call(service, caller, operation).await
 }
 
 /// Sheds a call under overload. An operator's call is never shed, because it may be the remedy.
-fn admit<O: ServiceOperation + Rpc>(
-    service: &QueueService,
-    caller: &Caller,
-) -> ServiceResult<Option<CountedCall>> {
+fn admit<O: ServiceOperation + Rpc>(service: &QueueService, caller: &Caller) -> ServiceResult<()> {
     if O::PATH.starts_with(ADMIN_SERVICES) {
-        return Ok(None);
+        return Ok(());
     }
-    service.load_shedder().admit(caller, CallClass::of_action(O::NAME), O::IS_POLL)
+    service.load_shedder().admit(caller, CallClass::of_action(O::NAME))
 }
 
 /// The services at one address of a node.
@@ -324,10 +323,17 @@ impl UnaryService<Bytes> for UnaryCall {
 
             let routing = Routing::of(services.audience, request.metadata().as_ref());
             let reply =
-                (method.run)(&services.service, &caller, routing, request.into_inner()).await?;
-            Ok(Response::new(reply))
+                (method.run)(&services.service, &caller, routing, request.into_inner()).await;
+            reply.map(Response::new).map_err(|status| with_request_id(status, &caller))
         })
     }
+}
+
+fn with_request_id(mut status: Status, caller: &Caller) -> Status {
+    if let Ok(id) = caller.origin.request_id.text().parse() {
+        status.metadata_mut().insert(REQUEST_ID_HEADER, id);
+    }
+    status
 }
 
 #[derive(Clone)]

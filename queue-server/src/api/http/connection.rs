@@ -9,6 +9,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use hyper_util::rt::TokioIo;
 use tercet_net::{HttpLimits, PeerInfo, Shutdown, serve_http_connection};
+use tercet_telemetry::CallId;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::read_buffer::{CountedStream, ReadBuffer};
@@ -27,6 +28,7 @@ pub(crate) fn origin_of(parts: &Parts, protocol: &'static str) -> Origin {
         protocol,
         address: peer.and_then(|peer| peer.client_address(&parts.headers)),
         has_tls: peer.is_some_and(|peer| peer.client_has_tls(&parts.headers)),
+        request_id: CallId::random(),
     }
 }
 

@@ -360,20 +360,5 @@ mod tests {
             assert!(page.lines().any(|line| line == expected), "no {expected} in:\n{page}");
             assert!(value(&page, "tercet_blocked_age_seconds", labels) < 60.0, "{page}");
         }
-
-        // The status names the same queues, but only to a key pair that manages all of them.
-        for (grants, lines) in
-            [(vec![tercet_queue_directory::Grant::everything()], 2), (Vec::new(), 0)]
-        {
-            let keys =
-                crate::service::KeyRing::of(vec![crate::service::pair("AKIDx", "s", grants)]);
-            let credentials = tercet_proto::credentials::Credentials::new("AKIDx", "s");
-            let caller = std::sync::Arc::new(keys)
-                .authenticate_secret(Origin::LOCAL, &credentials)
-                .expect("the pair is valid");
-            let status =
-                node.service.call(&caller, tercet_proto::admin::v1::StatusRequest::default()).await;
-            assert_eq!(status.map(|status| status.blocked.len()), Ok(lines));
-        }
     }
 }

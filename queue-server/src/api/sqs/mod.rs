@@ -52,6 +52,7 @@ use futures::FutureExt as _;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use tercet_net::{BodyError, Budget, BudgetPermit, ChargedBody, charge_response};
+use tercet_telemetry::{CallId, FailedCall};
 use tokio::time::sleep;
 use tracing::Instrument as _;
 
@@ -72,7 +73,7 @@ use crate::service::{
     CallClass, Caller, DEV_CALLER, KeyError, KeyRing, OVERLOADED, Origin, QueueService,
     ServiceError, Session,
 };
-use crate::sns::{DEFAULT_REGION, random_uuid};
+use crate::sns::DEFAULT_REGION;
 
 /// Bytes of a request. JSON escaping may turn each byte of a message into six.
 const MAX_REQUEST_BYTES: usize = 6 * MAX_MESSAGE_BYTES as usize + 64 * 1024;
@@ -194,7 +195,10 @@ impl Sqs {
     }
 
     pub(super) async fn serve(&self, connection: &HttpConnection, request: Request) -> Response {
-        let ((parts, body), request_id) = (request.into_parts(), random_uuid());
+        let (parts, body) = request.into_parts();
+        let call_id = CallId::random();
+        let request_id = call_id.text();
+
         let protocol = if parts.headers.contains_key("x-amz-target") {
             SqsProtocol::Json
         } else if header(&parts, "accept") == "application/json" {
@@ -212,6 +216,7 @@ impl Sqs {
                 protocol: "sqs",
                 address: connection.peer.client_address(&parts.headers),
                 has_tls: connection.peer.client_has_tls(&parts.headers),
+                request_id: call_id,
             },
             protocol,
             is_body_read: false,
@@ -221,6 +226,9 @@ impl Sqs {
             Ok(_) => self.run(&mut exchange, body).await,
             Err(error) => Err(error.clone()),
         };
+        if let Err(error) = &result {
+            log_failure(&exchange, error);
+        }
         self.respond(exchange, result)
     }
 
@@ -306,8 +314,6 @@ impl Sqs {
             return Ok(call.encode(&ReceiveResult::default()));
         };
 
-        // A receive counts itself, unless it is a long poll.
-        let _running = (action != "ReceiveMessage").then(|| shedder.begin(&caller));
         let action = match call.protocol {
             SqsProtocol::Sns => call.run_sns(params),
             SqsProtocol::Sts => return call.run_sts(),
@@ -471,6 +477,18 @@ impl Sqs {
              your secret access key, and that no proxy changes the Host header.",
         ))
     }
+}
+
+/// Only the code is logged, because the text may quote a parameter.
+fn log_failure(exchange: &Exchange<'_>, error: &SqsError) {
+    let call = FailedCall {
+        id: exchange.origin.request_id,
+        operation: header(exchange.parts, "x-amz-target"),
+        queue: None,
+        cause: &error.kind.query_code(),
+        is_fault: !error.kind.is_sender_fault(),
+    };
+    call.log();
 }
 
 fn or_unspecified(address: Option<IpAddr>) -> IpAddr {

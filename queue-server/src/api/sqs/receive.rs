@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize, Serializer, ser};
 use tercet_proto::limits::MAX_WAIT_MS;
 use tercet_proto::queue::v1::{Message, ReceiveRequest};
 use tercet_proto::sqs::{self, MAX_RECEIVED_MESSAGES, Source};
+use tercet_queue_core::NameKind;
 use tercet_queue_core::{Refusal, is_fifo};
 use tokio::time::{Instant, sleep};
 
@@ -108,7 +109,8 @@ impl SqsCall<'_> {
             None
         };
         let is_short_poll = wait_ms.or_else(|| self.default_wait_ms(queue)) == Some(0);
-        let _running = is_short_poll.then(|| self.service.load_shedder().begin(self.caller));
+        let _running =
+            is_short_poll.then(|| self.service.count_as_load(self.caller, NameKind::Queue, queue));
         let request = || ReceiveRequest {
             request: None,
             queue: queue.to_owned(),

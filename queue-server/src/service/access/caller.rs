@@ -9,7 +9,7 @@ use tercet_machine::key_hash;
 use tercet_proto::queue::v1::NameScope;
 use tercet_queue_core::{Creator, EncryptedSecret};
 use tercet_queue_directory::{KeyPair, Permission};
-use tercet_telemetry::AuditKind;
+use tercet_telemetry::{AuditKind, CallId};
 
 use crate::service::access::audit_log::AuditEntry;
 use crate::service::access::key_ring::KeyRing;
@@ -32,11 +32,14 @@ pub(crate) struct Origin {
     pub(crate) address: Option<IpAddr>,
     /// Whether the client has used TLS.
     pub(crate) has_tls: bool,
+    /// What the client sees in its response, and an operator in the log.
+    pub(crate) request_id: CallId,
 }
 
 impl Origin {
     /// A call of the server itself.
-    pub(crate) const LOCAL: Self = Self { protocol: "grpc", address: None, has_tls: true };
+    pub(crate) const LOCAL: Self =
+        Self { protocol: "grpc", address: None, has_tls: true, request_id: CallId::number(0) };
 }
 
 /// A client of the service.

@@ -1,4 +1,4 @@
-//! What the service does before and after each call: it checks the permission, writes the audit log,
+//! What the service does before and after each call: it checks the permission, writes the logs,
 //! and measures the duration.
 
 use std::time::Instant;
@@ -6,10 +6,12 @@ use std::time::Instant;
 use tercet_net::InFlight;
 use tercet_proto::Message;
 use tercet_queue_directory::Permission;
-use tercet_telemetry::AuditKind;
+use tercet_telemetry::{AuditKind, FailedCall};
 
 use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::RequiredPermission;
+use crate::service::parts::call_log;
+use crate::service::parts::load_shedding::CountedCall;
 use crate::service::state::QueueService;
 use crate::service::{
     AuditEntry, Caller, ServiceError, ServiceOperation, ServiceRefusal, ServiceResult,
@@ -26,6 +28,7 @@ pub(in crate::service) struct AdmittedCall<'a> {
     access: Option<Access>,
     /// Boxed, because the frequent calls have none.
     audit: Option<Box<AuditEntry>>,
+    load: Option<CountedCall>,
     /// A node that stops waits for the call.
     _in_flight: InFlight,
 }
@@ -58,6 +61,7 @@ impl<'a> AdmittedCall<'a> {
             started: Instant::now(),
             access: Access::of(needed),
             audit: None,
+            load: None,
             _in_flight: service.node().shutdown().track(),
         };
         match caller.authorize(operation, needed) {
@@ -72,6 +76,11 @@ impl<'a> AdmittedCall<'a> {
     /// The queue or topic that the call is about.
     pub(in crate::service) fn name(&self) -> &str {
         self.access.as_ref().map_or("", |access| &access.name)
+    }
+
+    /// Counts the call as load until it ends.
+    pub(in crate::service) fn hold(&mut self, load: Option<CountedCall>) {
+        self.load = load;
     }
 
     /// Makes the call appear in the audit log, even if it is cancelled.
@@ -125,6 +134,7 @@ impl<'a> AdmittedCall<'a> {
 
     /// Records the end of the call. A denial by a quota goes to the audit log, whatever the call.
     pub(in crate::service) fn finish(self, failure: Option<&ServiceError>) {
+        self.log(failure);
         if let Some(audit) = self.audit {
             audit.finish(failure);
         } else if let Some(access) = &self.access
@@ -134,6 +144,31 @@ impl<'a> AdmittedCall<'a> {
                 .finish(failure);
         }
         self.service.request_durations().record(self.caller, self.operation, self.started, failure);
+    }
+
+    fn log(&self, failure: Option<&ServiceError>) {
+        let id = self.caller.origin.request_id;
+        let operation = self.operation.trim_end_matches("Request");
+        tracing::debug!(
+            target: call_log::TARGET,
+            request_id = id.text(),
+            operation,
+            queue = self.name(),
+            caller = self.caller.name(),
+            took = ?self.started.elapsed(),
+            error = failure.map(ServiceError::to_string),
+            "a call has ended"
+        );
+
+        let Some(cause) = failure else { return };
+        let is_fault = match cause {
+            // The client follows these.
+            ServiceError::NotLeader { leader: Some(_) }
+            | ServiceError::Migrated { shard: Some(_) } => return,
+            ServiceError::Refused { .. } | ServiceError::RateLimited { .. } => false,
+            _ => true,
+        };
+        FailedCall { id, operation, queue: Some(self.name()), cause, is_fault }.log();
     }
 }
 

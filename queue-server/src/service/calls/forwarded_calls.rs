@@ -13,6 +13,7 @@ use crate::service::cluster::nodes;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::leader::leader_call::LeaderCall;
 use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::parts::call_log;
 use crate::service::parts::peer_calls::{
     ForwardedCall, NODE_STATUS, decode_header, decode_request, encode_answer, encode_error,
 };
@@ -58,10 +59,19 @@ impl ForwardedCalls {
         let stopping = || ServiceError::not_applied("the node is stopping");
         let service = self.0.upgrade().ok_or_else(stopping)?;
         let _in_flight = service.node().shutdown().track();
-        let call = decode_header(&mut request)?;
+        let mut call = decode_header(&mut request)?;
+        let request_id = std::mem::take(&mut call.request_id);
+        let shard = call.shard;
+
         let traceparent = Some(call.traceparent.as_str());
         let span = tercet_proto::remote_span!(traceparent, "queue.forwarded", otel.kind = "server");
-        run(&service, call, request).instrument(span).await
+        let answer = run(&service, call, request).instrument(span).await;
+
+        if !request_id.is_empty() {
+            let error = answer.as_ref().err().map(ServiceError::to_string);
+            tracing::debug!(target: call_log::TARGET, request_id, shard, error, "answered a forwarded call");
+        }
+        answer
     }
 }
 

@@ -16,9 +16,11 @@ use crate::service::access::permissions::{ALL, RequiredPermission};
 use crate::service::calls::admitted_call::AdmittedCall;
 use crate::service::cluster::backups;
 use crate::service::error::{ServiceRefusal, ServiceResult};
-use crate::service::leader::forwarding::direct_shard;
+use crate::service::leader::forwarding::{direct_shard, with_deadline};
 use crate::service::leader::leader_call::LeaderCall;
 use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::parts::call_log::CURRENT_CALL;
+use crate::service::parts::load_shedding::CountedCall;
 use crate::service::queues::admin::create_queue;
 use crate::service::state::QueueService;
 
@@ -82,7 +84,8 @@ impl QueueService {
     ) -> ServiceResult<O::Reply> {
         let call = self.admit(caller, &mut operation)?;
         let resets = self.prepare_poll::<O>(&call).await?;
-        let result = operation.run(CallContext { service: self, caller }).await;
+        let context = CallContext { service: self, caller };
+        let result = CURRENT_CALL.scope(caller.origin.request_id, operation.run(context)).await;
         call.conclude::<O>(self.hide_reset::<O>(resets, result))
     }
 
@@ -97,7 +100,11 @@ impl QueueService {
         let resets = self.prepare_poll::<O>(&call).await?;
         let result = match direct_shard(self, &operation) {
             Ok(Some(shard)) => match shard.led() {
-                Some(shard) => operation.run_at_leader(ShardLeader { service: self, shard }).await,
+                Some(shard) => {
+                    self.leaderless_shards().remove(shard.id());
+                    let leader = ShardLeader { service: self, shard };
+                    with_deadline(shard, operation.wait(), operation.run_at_leader(leader)).await
+                }
                 None => Err(self.router().redirect(shard.id()).await),
             },
             Ok(None) => operation.run(CallContext { service: self, caller }).await,
@@ -211,6 +218,24 @@ impl QueueService {
         Err(denial)
     }
 
+    /// Counts a call for the queue or topic `name` as running, unless it will only wait for a leader.
+    pub(crate) fn count_as_load(
+        &self,
+        caller: &Caller,
+        kind: NameKind,
+        name: &str,
+    ) -> Option<CountedCall> {
+        let leaderless = self.leaderless_shards();
+        if !leaderless.is_empty() {
+            // A list needs all shards, and a new name the directory.
+            let route = self.router().resolve_locally(kind, name).ok()??;
+            if leaderless.contains(route.shard.id()) {
+                return None;
+            }
+        }
+        Some(self.load_shedder().begin(caller))
+    }
+
     /// Checks the caller's permission, and binds the request to the caller.
     fn admit<'a, O: ServiceOperation>(
         &'a self,
@@ -238,6 +263,10 @@ impl QueueService {
             })?;
         }
         operation.identify(caller);
+
+        if !O::IS_POLL {
+            call.hold(self.count_as_load(caller, O::KIND, call.name()));
+        }
         Ok(call)
     }
 }

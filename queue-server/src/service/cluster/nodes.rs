@@ -57,7 +57,7 @@ pub(in crate::service) fn status(service: &QueueService) -> ServiceResult<Status
     let is_full = node.directory().map(|shard| shard.with_machine(DirectoryMachine::is_full));
     Ok(StatusReply {
         node_replacement: node.replacement_status(),
-        blocked: overview::blocked(node),
+        public_addresses: node.address_probes.results(),
         issuer_warnings: node.issuer_warnings.read().clone(),
         reached_limits: service.reached_limits().list(),
         directory_full: is_full == Some(Ok(true)),
@@ -404,7 +404,6 @@ pub(in crate::service) fn status_for(
 ) -> ServiceResult<StatusReply> {
     let mut reply = status(service)?;
     if !caller.may(Permission::Read, ALL) {
-        reply.blocked.clear();
         reply.issuer_warnings.clear();
         if let Some(backup) = &mut reply.backup {
             backup.target.clear();

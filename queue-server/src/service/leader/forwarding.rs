@@ -19,9 +19,11 @@ use futures::future::try_join_all;
 use tercet_machine::ShardId;
 use tercet_proto::queue::v1 as wire;
 use tercet_proto::rpc::RequestMessage;
-use tercet_queue_core::{NameKind, Refusal};
-use tercet_replica::{ErrorClass, Leader, LeaderMessage, LeaderRequest, NoResponse, Retries};
-use tokio::time::sleep;
+use tercet_queue_core::{NameKind, QueueMachine, Refusal};
+use tercet_replica::{
+    ErrorClass, Leader, LeaderMessage, LeaderRequest, NoResponse, RaftGroup, Retries,
+};
+use tokio::time::{Instant, sleep};
 
 use crate::service::access::author::Author;
 use crate::service::access::caller::Caller;
@@ -30,6 +32,7 @@ use crate::service::leader::leader_call::WithAuthor;
 use crate::service::leader::leader_call::{AnyCall, AnyReply, LeaderCall};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::leader::shard_leader::moved_to;
+use crate::service::parts::call_log;
 use crate::service::parts::peer_calls::{decode_answer, unanswered};
 use crate::service::parts::router::Shard;
 use crate::service::state::QueueService;
@@ -40,7 +43,9 @@ pub(in crate::service) const LEADER_TIMEOUT: Duration = Duration::from_millis(2_
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a call that takes longer at this node checks whether the shard still writes.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The same after [`LEADER_TIMEOUT`] is used up. So a call fails within five seconds.
+/// How much longer it may take while that is so.
+const SLOW_LEADER_GRACE: Duration = Duration::from_secs(6);
+/// [`RESPONSE_TIMEOUT`] after [`LEADER_TIMEOUT`] is used up. So a call fails within five seconds.
 const LATE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a forwarded call still waits for a deposed leader. One that is alive answers by then.
 const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(100);
@@ -138,6 +143,9 @@ async fn ask_leader(
 ) -> ServiceResult<AnyReply> {
     let mut request = ShardRequest { service, shard, call };
     let reply = service.node().replica().ask_leader(shard.id(), &mut request, retries).await;
+    if reply.is_ok() {
+        service.leaderless_shards().remove(shard.id());
+    }
     reply.map_err(|error| if retries.is_in_doubt() { after_lost_answer(error) } else { error })
 }
 
@@ -178,6 +186,26 @@ fn target_of(call: &dyn AnyCall) -> (NameKind, &str) {
     call.target().expect("a call that is routed by name has a target")
 }
 
+/// Runs a call at this node, which leads its shard. It may `wait` so long on purpose.
+pub(in crate::service) async fn with_deadline<T>(
+    shard: &RaftGroup<QueueMachine>,
+    wait: Duration,
+    call: impl Future<Output = ServiceResult<T>>,
+) -> ServiceResult<T> {
+    let overdue = async {
+        sleep(RESPONSE_TIMEOUT + wait).await;
+        let deadline = Instant::now() + SLOW_LEADER_GRACE;
+        while shard.is_leader() && !shard.status().health.is_stalled && Instant::now() < deadline {
+            sleep(STALL_CHECK_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        reply = call => reply,
+        () = overdue => Err(ServiceError::unknown("the writes of the shard do not complete")),
+    }
+}
+
 /// A call on its way to the leader of one shard.
 struct ShardRequest<'a> {
     service: &'a QueueService,
@@ -191,18 +219,8 @@ impl LeaderRequest for ShardRequest<'_> {
 
     async fn run_here(&self, _: Duration) -> Option<ServiceResult<AnyReply>> {
         let shard = self.shard.led()?;
-        // As a forwarded call, this one does not wait for disks that hang.
-        let stalled = async {
-            sleep(RESPONSE_TIMEOUT + self.call.wait()).await;
-            while !shard.status().health.is_stalled {
-                sleep(STALL_CHECK_INTERVAL).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            reply = self.call.run_here(ShardLeader { service: self.service, shard }) => Some(reply),
-            () = stalled => Some(Err(ServiceError::unknown("the writes of the shard do not complete"))),
-        }
+        let call = self.call.run_here(ShardLeader { service: self.service, shard });
+        Some(with_deadline(shard, self.call.wait(), call).await)
     }
 
     fn message(&self, time_left: Duration) -> LeaderMessage {
@@ -212,11 +230,18 @@ impl LeaderRequest for ShardRequest<'_> {
         LeaderMessage::forwarded_call(level, call, timeout + self.call.wait(), DEPOSED_LEADER_GRACE)
     }
 
-    fn decode_response(&self, _: &Leader, answer: Bytes) -> ServiceResult<AnyReply> {
+    fn decode_response(&self, leader: &Leader, answer: Bytes) -> ServiceResult<AnyReply> {
+        if let Some(id) = call_log::followed_call() {
+            let request_id = id.text();
+            tracing::debug!(target: call_log::TARGET, request_id, leader = leader.address, "the leader has answered");
+        }
         decode_answer(answer).map(AnyReply::Encoded)
     }
 
     fn error_for(&self, reason: NoResponse) -> ServiceError {
+        if !reason.is_lost() {
+            self.service.leaderless_shards().insert(self.shard.id());
+        }
         unanswered(reason)
     }
 
@@ -226,6 +251,11 @@ impl LeaderRequest for ShardRequest<'_> {
             ServiceError::Unknown { .. } => ErrorClass::Unknown,
             _ => ErrorClass::Final,
         }
+    }
+
+    fn may_pause(&mut self) -> bool {
+        self.service.leaderless_shards().insert(self.shard.id());
+        true
     }
 
     fn is_repeatable(&self) -> bool {

@@ -31,6 +31,7 @@ use crate::service::leader::forwarding::{
 };
 use crate::service::leader::leader_call::{LeaderCall, ReplyFuture};
 use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::parts::call_log::followed_call;
 use crate::service::parts::mergers::{GroupResult, Member, Merger, Mergers, RunningCall};
 use crate::service::parts::peer_calls::{decode_answer, encode_error};
 use crate::service::state::QueueService;
@@ -186,8 +187,11 @@ fn begin<'a, C: Mergeable>(
     service: &'a QueueService,
     call: &C,
 ) -> Option<(RunningCall<'a, C>, usize)> {
-    // Chaos and the spans of a trace belong to single calls.
-    if service.duplicates().is_some() || tercet_proto::traces::traceparent().is_some() {
+    // Chaos, the spans of a trace and the lines of `debug` belong to single calls.
+    if service.duplicates().is_some()
+        || tercet_proto::traces::traceparent().is_some()
+        || followed_call().is_some()
+    {
         return None;
     }
     let weight = call.weight().filter(|weight| (1..=MAX_WEIGHT).contains(weight))?;

@@ -133,18 +133,13 @@ impl LoadShedder {
         }
     }
 
-    /// Sheds a call, or else counts it unless it `may_wait`. Errors: `RateLimited`.
-    pub(crate) fn admit(
-        &self,
-        caller: &Caller,
-        class: CallClass,
-        may_wait: bool,
-    ) -> ServiceResult<Option<CountedCall>> {
+    /// Sheds a call under overload. Errors: `RateLimited`.
+    pub(crate) fn admit(&self, caller: &Caller, class: CallClass) -> ServiceResult<()> {
         if self.sheds(caller.name(), class) {
             let text = OVERLOADED.to_owned();
             return Err(ServiceError::RateLimited { text, retry_after: RETRY_AFTER });
         }
-        Ok((!may_wait).then(|| self.begin(caller)))
+        Ok(())
     }
 
     /// Whether to refuse a call of the caller with this name, which need not be proved yet.

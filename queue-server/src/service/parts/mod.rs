@@ -1,6 +1,8 @@
 //! The parts of the service. Each has private state, and knows nothing of the operations.
 
+pub(super) mod call_log;
 pub(super) mod duplicates;
+pub(super) mod leaderless_shards;
 pub(super) mod load_shedding;
 pub(super) mod matchers;
 pub(super) mod mergers;

@@ -15,8 +15,10 @@ use tercet_proto::outcome::{Outcome, failure_of, outcome_of, status_of};
 use tercet_proto::queue::v1::Failure;
 use tercet_proto::{Message, traces};
 use tercet_replica::{Leader, NoResponse, RaftNode};
+use tercet_telemetry::CallId;
 
 use crate::service::error::{ServiceError, ServiceResult, ensure_upgraded};
+use crate::service::parts::call_log::followed_call;
 
 /// The name of the forwarded call for a node's status.
 pub(in crate::service) const NODE_STATUS: &str = "StatusRequest";
@@ -31,6 +33,7 @@ pub(in crate::service) fn encode_call(
         name: name.into(),
         shard: shard.0,
         traceparent: traces::traceparent().unwrap_or_default(),
+        request_id: followed_call().map(CallId::text).unwrap_or_default(),
     };
     with_header(&header, request)
 }
@@ -119,6 +122,9 @@ pub(in crate::service) struct ForwardedCall {
     /// The W3C trace context. It is empty if the call is not traced.
     #[prost(string, tag = "4")]
     pub(in crate::service) traceparent: String,
+    /// It is empty unless the log follows the call.
+    #[prost(string, tag = "5")]
+    pub(in crate::service) request_id: String,
 }
 
 /// The header of the reply to a forwarded request. After an error no reply follows.

@@ -14,7 +14,7 @@ use crate::service::Caller;
 use crate::service::access::permissions::is_in_scope;
 use crate::service::convert::topic_summary;
 use crate::service::error::{ServiceRefusal, ServiceResult};
-use crate::service::leader::forwarding::{in_all_shards, in_shard};
+use crate::service::leader::forwarding::{LEADER_TIMEOUT, in_all_shards, in_shard};
 use crate::service::leader::leader_call::LeaderCall;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::state::QueueService;
@@ -208,8 +208,9 @@ async fn from_all_shards<C: LeaderCall>(
             return Err(error);
         }
         let directory = service.router().directory()?;
-        let names = directory
-            .read(|view| view.machine.names_in(kind, shard).map(str::to_owned).collect::<Vec<_>>());
+        let names = directory.read_via_leader(LEADER_TIMEOUT, |view| {
+            view.machine.names_in(kind, shard).map(str::to_owned).collect::<Vec<_>>()
+        });
         Ok(from_names(shard, names.await.map_err(|_| error)?))
     });
     try_join_all(pages).await

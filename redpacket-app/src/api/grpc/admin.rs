@@ -6,9 +6,9 @@ use std::time::Duration;
 use tercet_machine::ShardId;
 use tercet_proto::admin::v1::admin_server::Admin;
 use tercet_proto::admin::v1::{
-    ListProblemsReply, ListProblemsRequest, OutboxBacklog, OutboxStatusReply, OutboxStatusRequest,
-    QueuesReply, QueuesRequest, ShardHash, StateHashReply, StateHashRequest, StatusReply,
-    StatusRequest, TransferLeaderReply, TransferLeaderRequest,
+    GetSettingsReply, GetSettingsRequest, ListProblemsReply, ListProblemsRequest, OutboxBacklog,
+    OutboxStatusReply, OutboxStatusRequest, QueuesReply, QueuesRequest, ShardHash, StateHashReply,
+    StateHashRequest, StatusReply, StatusRequest, TransferLeaderReply, TransferLeaderRequest,
 };
 use tercet_proto::outcome::{Hint, not_applied, refused, unknown};
 use tercet_replica::ShardError;
@@ -29,11 +29,19 @@ const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 impl Admin for ApiService {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
         let status = match (self.app(), self.opened.get()) {
-            (Ok(app), _) => health::status(&app.replica, &app.tls.identity, Some(&app.sets)),
+            (Ok(app), _) => health::status(&app.replica, &app.tls.identity, Some(app)),
             (Err(_), Some(node)) => health::status(&node.replica, &node.identity, None),
             (Err(starting), None) => return Err(starting),
         };
         Ok(Response::new(StatusReply { backup_keys: self.backup_keys.to_vec(), ..status }))
+    }
+
+    async fn get_settings(
+        &self,
+        _: Request<GetSettingsRequest>,
+    ) -> Result<Response<GetSettingsReply>, Status> {
+        let settings = tercet_config::settings_in_effect().into_iter().collect();
+        Ok(Response::new(GetSettingsReply { settings }))
     }
 
     async fn transfer_leader(

@@ -120,7 +120,8 @@ pub(crate) async fn serve(
     };
     let routes = calls(&app_cell)
         .layer(from_fn_with_state(entry, forward))
-        .layer(from_fn_with_state(shutdown, with_timeout));
+        .layer(from_fn_with_state(shutdown, with_timeout))
+        .layer(from_fn(super::failed_calls::log_grpc));
     let routes =
         if tercet_telemetry::is_tracing() { routes.layer(from_fn(traced)) } else { routes };
     let routes = Routes::from(routes)

@@ -54,6 +54,7 @@ pub(crate) async fn serve(
     let calls = calls().route_layer(from_fn_with_state(entry, forward));
     let authentication = Arc::new(Authentication::new(app_cell.clone(), acceptor.is_plain()));
     let calls = calls.route_layer(from_fn_with_state(authentication, request::authenticate));
+    let calls = calls.route_layer(from_fn(super::failed_calls::log_http));
     // Add tracing before the fallback, so that unknown paths do not become names of spans.
     let calls = if tercet_telemetry::is_tracing() { calls.layer(from_fn(traced)) } else { calls };
     let api_router = calls

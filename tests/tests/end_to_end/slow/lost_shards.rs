@@ -101,7 +101,7 @@ async fn the_last_of_three_nodes_serves_alone_grows_again_and_rejects_the_lost_o
     assert!(expect_exit(&cluster, 3, &["recover", "--lost", "9"]).contains("not found"));
 
     cluster.wait_until_healthy();
-    assert!(expect_exit(&cluster, 0, &["cluster", "health"]).contains("only 1 of 3 voters"));
+    assert!(expect_exit(&cluster, 0, &["cluster", "status"]).contains("only 1 of 3 voters"));
     let log = start_with_old_members(&cluster, &old_cluster_file, "1");
     assert!(log.contains("was given up as lost"), "{log}");
 
@@ -159,7 +159,7 @@ async fn two_of_six_lost_disks_cost_nothing_that_the_survivor_has() {
     assert!(export.contains(&format!("queue {hit} is left out")), "{export}");
 
     let advice = format!("run: tercet recover --lost {} --dry-run", nodes[..2].join(","));
-    let health = expect_exit(&cluster, 1, &["cluster", "health"]);
+    let health = expect_exit(&cluster, 1, &["cluster", "status"]);
     assert!(health.contains(&advice) && !health.contains("replace"), "{health}");
     for command in ["replace", "remove"] {
         let refusal = expect_exit(&cluster, 3, &["node", command, &nodes[0], "--yes"]);

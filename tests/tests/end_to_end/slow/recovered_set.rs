@@ -112,7 +112,7 @@ async fn a_recovered_set_is_read_only_until_its_lost_payments_are_booked() {
     assert!(status.message().contains("read-only"), "{status}");
     assert!(matches!(outcome_of(&status), Outcome::NotApplied { .. }), "{status}");
     retry(async || ledger.transfer(BEN, CAI, 7).await).await;
-    assert!(output_text(&cluster.run(&["cluster", "health"])).contains("read-only"));
+    assert!(output_text(&cluster.run(&["cluster", "status"])).contains("read-only"));
     for _ in 0..2 {
         let listed = cluster.run(&["unlock"]);
         let text = output_text(&listed);

@@ -55,7 +55,7 @@ fn idle_leader_with_a_frozen_file_system_hands_over_and_is_not_ready() {
     wait_for(&["tercet_shard_leader{shard=\"1\"} 1"], || page(&cluster, "queue", 1, "/metrics"));
 
     std::thread::scope(|scope| {
-        // The script checks the time of the handover, and what `tercet cluster health` says.
+        // The script checks the time of the handover, and what `tercet cluster status` says.
         let frozen = scope.spawn(|| run_script(&cluster, "disk", &["freeze", "2", "--hang", "12"]));
         wait_for(&[" 503 ", "disk"], || page(&cluster, "queue", 1, "/readyz"));
         let problem = "tercet_problem{kind=\"degraded\",severity=\"warning\",reason=\"node 2: the disk hangs\"}";
@@ -86,7 +86,7 @@ fn full_disks_on_all_nodes_make_both_servers_unavailable_but_leave_them_ready() 
         "queue shard 1: sends are refused",
         "app shard 1 (ledger of set 0): sends are refused",
     ];
-    wait_for(&reasons, || output_text(&cluster.run(&["cluster", "health"])));
+    wait_for(&reasons, || output_text(&cluster.run(&["cluster", "status"])));
     for (kind, health) in [("queue", "tercet_cluster_health 2"), ("app", "app_cluster_health 2")] {
         for position in 0..3 {
             wait_for(&[health, "sends are refused"], || page(&cluster, kind, position, "/metrics"));

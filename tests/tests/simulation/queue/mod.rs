@@ -22,6 +22,8 @@ mod encryption;
 mod halts;
 mod history;
 mod invariants;
+#[cfg(feature = "slow")]
+mod maintenance;
 mod notifications;
 #[cfg(feature = "slow")]
 mod overload;

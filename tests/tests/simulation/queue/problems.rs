@@ -60,7 +60,8 @@ impl Scenario {
                 self.last_poll = Instant::now();
             }
             for node in self.cluster.members() {
-                let Ok(list) = self.cluster.call(node, &ListProblemsRequest {}).await else {
+                let Ok(list) = self.cluster.call(node, &ListProblemsRequest::default()).await
+                else {
                     continue;
                 };
                 let unserved =

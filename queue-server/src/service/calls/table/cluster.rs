@@ -92,7 +92,18 @@ impl ServiceOperation for ListProblemsRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
-        problems::list_problems(context.service, context.caller).boxed()
+        problems::list_problems(context.service, context.caller, self).boxed()
+    }
+}
+
+impl ServiceOperation for GetSettingsRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Read, ALL)
+    }
+
+    fn run(self, _: CallContext<'_>) -> impl Replying<Self> {
+        let settings = tercet_config::settings_in_effect().into_iter().collect();
+        std::future::ready(Ok(GetSettingsReply { settings }))
     }
 }
 

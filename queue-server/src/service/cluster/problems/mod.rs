@@ -1,4 +1,4 @@
-//! The one list of what needs attention. It serves the console, `tercet cluster problems` and the
+//! The one list of what needs attention. It serves the console, `tercet cluster status` and the
 //! metrics, and through them the alerts. Any node makes it, from the status of all nodes and a report
 //! of each shard.
 //!
@@ -18,12 +18,13 @@ use futures::future::{join, join_all};
 use tercet_admin::health::HealthReport;
 use tercet_admin::problem_list::{self, ProblemKind};
 use tercet_machine::ShardId;
-use tercet_proto::admin::v1::{ListProblemsReply, Problem};
+use tercet_monitoring::{PROBLEM_LOG_INTERVAL, ProblemLog};
+use tercet_proto::admin::v1::{ListProblemsReply, ListProblemsRequest, Problem};
 use tercet_proto::limits::HEALTH_STATUS_TIMEOUT;
 use tercet_queue_core::QueueMachine;
 use tercet_queue_directory::Permission;
 use tercet_replica::RaftGroup;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::service::Caller;
 use crate::service::access::permissions::ALL;
@@ -49,12 +50,17 @@ pub(in crate::service) struct ShardProblemsRequest {}
 pub(in crate::service) async fn list_problems(
     service: &QueueService,
     caller: &Caller,
+    request: ListProblemsRequest,
 ) -> ServiceResult<ListProblemsReply> {
     let mut list = service.problem_list().lock().await;
     if list.made_at.is_none_or(|made_at| made_at.elapsed() >= REUSE_FOR) {
         renew(service, &mut list).await;
     }
     let mut problems = visible_problems(&list, &|permission, name| caller.may(permission, name));
+    if !request.ungrouped {
+        problems = problem_list::group(&problems);
+    }
+
     let total = problems.len() as u64;
     problems.truncate(MAX_LISTED);
     Ok(ListProblemsReply { problems, total })
@@ -65,6 +71,24 @@ pub(crate) async fn health_and_problems(service: &QueueService) -> (HealthReport
     let mut list = service.problem_list().lock().await;
     renew(service, &mut list).await;
     (list.health.clone(), visible_problems(&list, &|_, _| true))
+}
+
+/// Logs the problems until the node stops.
+pub(crate) async fn log_problems(service: QueueService) {
+    let mut log = ProblemLog::default();
+    loop {
+        sleep(PROBLEM_LOG_INTERVAL).await;
+        if service.node().shutdown().is_announced() {
+            return;
+        }
+
+        let mut list = service.problem_list().lock().await;
+        // Usually Prometheus has just asked.
+        if list.made_at.is_none_or(|made_at| made_at.elapsed() >= PROBLEM_LOG_INTERVAL) {
+            renew(&service, &mut list).await;
+        }
+        log.update(&visible_problems(&list, &|_, _| true));
+    }
 }
 
 pub(in crate::service) async fn shard_problems_in(
@@ -106,7 +130,6 @@ fn missing_report(list: &ProblemList, shard: ShardId) -> Option<Problem> {
     is_missing.then(|| Problem {
         reason: format!("shard {} has not reported the problems of its queues in time", shard.0),
         advice: "It is still checking them, so ask again.".to_owned(),
-        command: "tercet cluster problems".to_owned(),
         ..ProblemKind::ClusterWarning.problem()
     })
 }
@@ -116,7 +139,7 @@ async fn cluster_health(service: &QueueService) -> HealthReport {
     let nodes: Vec<_> = statuses.map(|(peer, status)| (peer.node.to_string(), status)).collect();
     let states: Vec<_> = nodes.iter().map(|(node, status)| (node.as_str(), status)).collect();
     let mut report = HealthReport::default();
-    report.add_nodes("", &states);
+    report.add_nodes("queue ", &states);
     report
 }
 
@@ -173,7 +196,7 @@ fn visible_problems(list: &ProblemList, may: &dyn Fn(Permission, &str) -> bool) 
     let mut seen = BTreeSet::new();
     let mut problems: Vec<Problem> = dead_letters
         .chain(reported.cloned())
-        .filter(|it| may(Permission::Read, if it.queue.is_empty() { &it.topic } else { &it.queue }))
+        .filter(|it| may(Permission::Read, problem_list::subject_of(it)))
         .filter(|it| seen.insert(it.reason.clone()))
         .collect();
     for problem in &mut problems {

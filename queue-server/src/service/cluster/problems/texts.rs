@@ -58,9 +58,9 @@ mod tests {
     #[test]
     fn no_name_is_taken_for_a_flag_or_run_by_the_shell() {
         for (queue, tenant, arguments) in [
-            ("jobs", "acme", "jobs --tenant acme"),
-            ("-y", "-x", "--tenant=-x -- -y"),
-            ("jobs", "a'$(b)", r"jobs --tenant 'a'\''$(b)'"),
+            ("jobs", "acme", "jobs --group acme"),
+            ("-y", "-x", "--group=-x -- -y"),
+            ("jobs", "a'$(b)", r"jobs --group 'a'\''$(b)'"),
         ] {
             let line = command("queue resume", &[queue], &[("tenant", tenant)]);
             assert_eq!(line, format!("tercet queue resume {arguments}"));

@@ -192,7 +192,7 @@ async fn webhooks_survive_an_older_queue_and_health_names_the_two_backups() {
         assert_eq!(next_order_number(&mut endpoint, &shop).await, number);
         // A node asks the queue every two seconds.
         tokio::time::sleep(Duration::from_secs(3)).await;
-        let health = output_text(&block_in_place(|| cluster.run(&["cluster", "health"])));
+        let health = output_text(&block_in_place(|| cluster.run(&["cluster", "status"])));
         assert_eq!(health.contains("the same backup"), is_reported, "{health}");
     }
 }

@@ -1,0 +1,111 @@
+//! Watches the cluster from the outside: a node calls the addresses of the clients, through DNS and the load balancer.
+//!
+//! The results only go into its status. They never affect its readiness, or the load balancer would keep itself down.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tercet_http_client::{ClientBuilder, fetch, probe, probe_builder};
+use tercet_proto::admin::v1::AddressProbe;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The addresses of a name share it, so that one dead load balancer of two is no failure.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(6);
+/// So many probes in a row must fail. A restart of the load balancer is shorter.
+const MIN_FAILURES: u32 = 3;
+const MAX_RESPONSE_BYTES: usize = 64 * 1024;
+
+/// An address that clients use.
+#[derive(Clone, Debug)]
+pub enum PublicAddress {
+    /// The URL below which a node answers `/healthz`.
+    Http(String),
+    /// `HOST:PORT`, with TLS.
+    Grpc(String),
+}
+
+impl PublicAddress {
+    fn name(&self) -> &str {
+        let (Self::Http(name) | Self::Grpc(name)) = self;
+        name
+    }
+
+    /// The file that has the address once it has worked. An outage often begins with a restart of the nodes.
+    fn marker(&self, data_dir: &Path) -> PathBuf {
+        data_dir.join(match self {
+            Self::Http(_) => "reached-http",
+            Self::Grpc(_) => "reached-grpc",
+        })
+    }
+
+    async fn call(&self) -> Result<(), String> {
+        match self {
+            Self::Grpc(address) => probe(&format!("https://{address}"), builder("h2")?).await,
+            Self::Http(url) => {
+                let client = builder("http/1.1")?.build().map_err(|error| error.to_string())?;
+                let status =
+                    fetch(client.get(format!("{url}/healthz")), MAX_RESPONSE_BYTES).await?.status();
+                if status.is_success() { Ok(()) } else { Err(format!("it answers {status}")) }
+            }
+        }
+    }
+}
+
+fn builder(protocol: &str) -> Result<ClientBuilder, String> {
+    Ok(probe_builder(protocol)?.connect_timeout(CONNECT_TIMEOUT).timeout(TIMEOUT))
+}
+
+/// The results of a node's probes. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct AddressProbes(Arc<Mutex<BTreeMap<String, AddressProbe>>>);
+
+impl AddressProbes {
+    /// An address is missing until it has worked, or has failed several times.
+    #[must_use]
+    pub fn results(&self) -> Vec<AddressProbe> {
+        self.0.lock().values().cloned().collect()
+    }
+
+    /// Probes these addresses for ever. `data_dir` is that of the node.
+    pub async fn run(self, addresses: Vec<PublicAddress>, data_dir: PathBuf) {
+        // The HTTP client would use the real network.
+        if !tercet_runtime::is_simulated() {
+            join_all(
+                addresses.iter().map(|address| self.watch(address, address.marker(&data_dir))),
+            )
+            .await;
+        }
+    }
+
+    async fn watch(&self, address: &PublicAddress, marker: PathBuf) {
+        let name = address.name();
+        let mut has_worked =
+            tokio::fs::read_to_string(&marker).await.is_ok_and(|text| text == name);
+        let mut is_recorded = has_worked;
+        let mut failures = 0;
+
+        loop {
+            let error = address.call().await.err();
+            failures = if error.is_some() { failures + 1 } else { 0 };
+            has_worked |= error.is_none();
+            if failures == 0 || failures >= MIN_FAILURES {
+                let result = AddressProbe {
+                    address: name.to_owned(),
+                    has_worked,
+                    error: error.unwrap_or_default(),
+                };
+                self.0.lock().insert(name.to_owned(), result);
+            }
+
+            if has_worked && !is_recorded {
+                is_recorded = tokio::fs::write(&marker, name).await.is_ok();
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+}

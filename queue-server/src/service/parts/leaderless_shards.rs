@@ -1,0 +1,32 @@
+//! The shards for which calls at this node have found no leader. Calls that wait for one are no load, so they must
+//! not get the calls for other shards shed.
+
+use std::collections::BTreeSet;
+
+use parking_lot::RwLock;
+use tercet_machine::ShardId;
+
+/// A shard is in this set from a failed attempt until the next answer of a leader.
+#[derive(Default)]
+pub(in crate::service) struct LeaderlessShards(RwLock<BTreeSet<ShardId>>);
+
+impl LeaderlessShards {
+    pub(in crate::service) fn is_empty(&self) -> bool {
+        self.0.read().is_empty()
+    }
+
+    pub(in crate::service) fn contains(&self, shard: ShardId) -> bool {
+        self.0.read().contains(&shard)
+    }
+
+    pub(in crate::service) fn insert(&self, shard: ShardId) {
+        self.0.write().insert(shard);
+    }
+
+    pub(in crate::service) fn remove(&self, shard: ShardId) {
+        // Every call comes here, and usually has nothing to change.
+        if self.contains(shard) {
+            self.0.write().remove(&shard);
+        }
+    }
+}
