@@ -22,9 +22,9 @@ x-node: &node
   stop_grace_period: 1m
   ulimits: {nofile: 65536}
   depends_on: {setup: {condition: service_completed_successfully}}
-  # The image's own check cannot use TLS.
+  # The image's own check cannot use TLS. This one passes while the node answers, and knows a leader of a shard of queues.
   healthcheck:
-    test: [CMD-SHELL, "tercet cluster status --server localhost:710$$NODE --certs /etc/tercet/queue"]
+    test: [CMD-SHELL, "tercet shard list --server localhost:710$$NODE --certs /etc/tercet/queue | grep -E ' queue +queue[0-9]'"]
     interval: 5s
     timeout: 20s
     start_period: 1m
@@ -33,7 +33,7 @@ x-node: &node
     - sh
     - -c
     - >-
-      exec tercet server --node $$NODE --data data --shards 2
+      exec tercet server --node $$NODE --data data --shards 2 --cluster-name compose
       --member 1=queue1:7101 --member 2=queue2:7102 --member 3=queue3:7103
       --grpc 0.0.0.0:710$$NODE --http 0.0.0.0:720$$NODE --public-grpc 0.0.0.0:700$$NODE
       --tls /etc/tercet/queue --tls-open http --tls-open grpc

@@ -111,6 +111,7 @@ spec:
           env:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            - {name: TERCET_CLUSTER_NAME, value: "{{ $.Release.Namespace }}/{{ $.Release.Name }}"}
             - {name: TERCET_CONTEXTS, value: /etc/tercet/context/contexts}
             - name: TERCET_METRICS_TOKEN
               valueFrom: {secretKeyRef: {name: {{ quote $secrets.metricsToken }}, key: token}}

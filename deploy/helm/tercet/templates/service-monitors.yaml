@@ -16,6 +16,8 @@ spec:
       path: /metrics
       scheme: https
       interval: {{ $.Values.serviceMonitor.interval }}
+      relabelings:
+        - {targetLabel: cluster, replacement: "{{ $.Release.Namespace }}/{{ $.Release.Name }}"}
       authorization:
         credentials: {name: {{ (include "tercet.secrets" $ | fromYaml).metricsToken | quote }}, key: token}
       tlsConfig:
