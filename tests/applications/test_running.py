@@ -63,7 +63,7 @@ def create_role():
     token = Path("token").resolve()
     token.write_text(new_token(issuer, "shop:worker"))
     tercet("role", "create", "shop", f"--issuer={issuer}", "--audience=tercet", "--subject=shop:*", "--grant=*=receive")
-    wait_until("the nodes know the issuer", lambda: issuer not in str(tercet("cluster", "health")), 1)
+    wait_until("the nodes know the issuer", lambda: issuer not in str(tercet("cluster", "status")), 1)
 
     role = ["AWS_ROLE_ARN=arn:aws:iam::000000000000:role/shop", f"AWS_WEB_IDENTITY_TOKEN_FILE={token}"]
     return ["env", "-u", "AWS_ACCESS_KEY_ID", "-u", "AWS_SECRET_ACCESS_KEY", *role]

@@ -64,7 +64,7 @@ def start_servers(work):
         (work / file).write_text(prefix + os.urandom(32).hex())
     start(work, "tercet", "server", "--node=1", "--member=1=127.0.0.1:7101", "--data=data", "--operator-key=operator.key",
           "--cluster-key=cluster.key", f"--oidc-issuer={ISSUER} ca={authority} token=own-token")
-    tercet("cluster", "health", "--wait=60s")
+    tercet("cluster", "status", "--wait=60s")
     tercet("queue", "create", "orders")
     create_role()
 

@@ -11,6 +11,7 @@ import re
 import socket
 import subprocess
 import time
+import tomllib
 from pathlib import Path
 
 TERCET = os.environ["TERCET_PROGRAM"]
@@ -71,7 +72,7 @@ def generated_haproxy_files():
     subprocess.run([TERCET, *init.split()], env=environment, check=True, stdout=subprocess.DEVNULL)
 
     (bundle,) = Path("prod").rglob("queue-lb*")
-    return dict(re.findall(r'(?s)"(\S+)" = """\n(.*?)"""', bundle.read_text()))
+    return tomllib.loads(bundle.read_text())["load-balancer"]
 
 
 def start_load_balancer():
@@ -89,6 +90,9 @@ def start_load_balancer():
         # The nodes advertise the port of the balancer of `tercet dev up`.
         "  option forwardfor\n": f"  option forwardfor\n  http-response set-header tercet-grpc-port {port}\n",
         "bind :7443": f"bind 127.0.0.1:{port}",
+        "  log /dev/log daemon": "  log stderr daemon",
+        "bind :8405": f"bind 127.0.0.1:{free_port()}",
+        "/etc/haproxy/tercet-metrics.pem": "tercet.pem",
         "/etc/haproxy/tercet.pem": "tercet.pem",
         "/etc/haproxy/tercet-ca.crt": "certs/authority/ca.crt",
     }

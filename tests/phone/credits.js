@@ -17,7 +17,7 @@ async function waitingCredits(tercet) {
 }
 
 async function needsOperator(tercet) {
-  const { stdout, stderr } = await tercet("cluster", "health").catch((error) => error);
+  const { stdout, stderr } = await tercet("cluster", "status").catch((error) => error);
   return (stdout + stderr).includes("credits that cannot arrive");
 }
 

@@ -237,7 +237,7 @@ class Overrides(Case):
         for tenant in "ab":
             fill(url, tenant, 5)
         command("queue", "override", name, "--max-in-flight", "1")
-        command("queue", "pause", name, "--tenant", "a")
+        command("queue", "pause", name, "--group", "a")
         command("queue", "pause", name)
         self.assertEqual(tags(url), declared)
         sqs.create_queue(QueueName=name, tags=declared)

@@ -193,7 +193,7 @@ class Calls(unittest.TestCase):
         (slow,) = queue.send(b"slow", half=True, first_check_s=3600)
         self.assertEqual(queue.take_checks(), ids)
         self.assertEqual(queue.take_checks(), ids)
-        wait_until("it is a problem", lambda: "transactions are undecided" in tercet("cluster", "problems"))
+        wait_until("it is a problem", lambda: "transactions are undecided" in tercet("cluster", "status"))
 
         self.assertIn("rolled back", tercet("message", "rollback", queue.name, str(slow)))
         undecided = tercet("message", "search", queue.name, "--state", "half", "--ids")

@@ -10,6 +10,7 @@ kombu.asynchronous.aws.connection.get_cert_path = lambda _: os.environ["AWS_CA_B
 
 app = Celery("tasks", broker=f"sqs://{urlsplit(os.environ['AWS_ENDPOINT_URL']).netloc}")
 app.conf.broker_transport_options = {"is_secure": True}
+app.conf.task_acks_late = True
 
 
 @app.task(name="handle")
