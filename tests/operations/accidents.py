@@ -99,7 +99,7 @@ def lost_host(host):
     shell(f"hosts wipe {host}")
     yield
     shell(f"hosts boot {host}")
-    follow("payments/replace-a-host", "Steps", queue2=host)
+    follow("payments/replace-a-host", "Steps", queue1=others(host)[0], queue2=host)
 
 
 def lost_majority(host):

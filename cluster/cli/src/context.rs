@@ -141,8 +141,8 @@ impl Contexts {
             return Ok(());
         }
         Err(Error::Other(format!(
-            "the context {name} belongs to another cluster; give this one another name, or run: \
-             tercet context delete {name}"
+            "the context {name} belongs to another cluster, or to another copy of this folder; give a new cluster \
+             another name, or run: tercet context delete {name}"
         )))
     }
 

@@ -1,15 +1,15 @@
 //! The problems in `tercet cluster status`: what needs attention, as the console and the alerts have it.
 
-use tercet_admin::problem_list::{self, ProblemKind};
+use tercet_admin::problem_list::{self, CRITICAL, ProblemKind};
 use tercet_proto::admin::v1::{ListProblemsReply, ListProblemsRequest, Problem};
 use tercet_proto::rpc;
 
 use crate::cluster_dir::{NodeEntry, NodeKind};
 use crate::error::Error;
-use crate::output::{BAD, Output, Record, WARNING, printable};
-use crate::safeguard;
+use crate::output::{BAD, Output, Record, WARNING, host_name, printable};
 use crate::status::ClusterView;
 use crate::target::CommonOptions;
+use crate::{admin, safeguard, settings};
 
 /// All problems. The command judges the nodes by itself, because none may answer, and the queue knows nothing of the
 /// payment server. A queue node adds the rest.
@@ -29,8 +29,13 @@ pub(crate) async fn fetch(options: &CommonOptions, view: &ClusterView) -> Vec<Pr
             }
         }
         Err(error) => {
-            problems.push(warning(format!("the problems of the queues are not known: {error}")));
+            // Any of them may be critical.
+            let unknown = warning(format!("the problems of the queues are not known: {error}"));
+            problems.push(Problem { severity: CRITICAL.to_owned(), ..unknown });
         }
+    }
+    for kind in [NodeKind::Queue, NodeKind::App] {
+        problems.extend(compare_settings(view, kind).await);
     }
     problem_list::sort(&mut problems);
 
@@ -43,6 +48,21 @@ pub(crate) async fn fetch(options: &CommonOptions, view: &ClusterView) -> Vec<Pr
         }
     }
     problems
+}
+
+/// Finds an installation that was not finished. The nodes of a local cluster are not installed.
+async fn compare_settings(view: &ClusterView, kind: NodeKind) -> Option<Problem> {
+    let nodes = admin::responding(&view.nodes).map(|(node, _)| node);
+    let installed =
+        nodes.filter(|node| NodeEntry::kind_of(node) == kind && host_name(node) != *node);
+    let names =
+        settings::differing(installed.filter_map(|node| view.addresses.get(node)).collect()).await;
+
+    (!names.is_empty()).then(|| Problem {
+        advice: "Install the current bundles on all hosts.".to_owned(),
+        command: "tercet cluster settings".to_owned(),
+        ..warning(format!("the {kind} nodes differ in {}", names.join(", ")))
+    })
 }
 
 fn is_about_health(problem: &Problem) -> bool {

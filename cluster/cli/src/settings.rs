@@ -6,11 +6,28 @@ use futures::future::join_all;
 use tercet_proto::admin::v1::GetSettingsRequest;
 use tercet_proto::rpc;
 
-use crate::cluster_dir::{NodeEntry, NodeKind};
+use crate::cluster_dir::NodeKind;
 use crate::connection;
 use crate::error::Error;
 use crate::output::{Record, host_name, note};
 use crate::target::CommonOptions;
+
+/// The settings in which the nodes of a cluster may differ.
+const OF_ONE_NODE: [&str; 13] = [
+    "audit-log",
+    "config",
+    "data",
+    "grpc",
+    "http",
+    "member",
+    "node",
+    "proxy",
+    "public-grpc",
+    "restore",
+    "tcp",
+    "tls",
+    "zone",
+];
 
 /// Values by the names of their flags.
 type Settings = BTreeMap<String, String>;
@@ -24,7 +41,9 @@ pub(crate) async fn show(options: &CommonOptions) -> Result<bool, Error> {
     for kind in [NodeKind::Queue, NodeKind::App] {
         let nodes = cluster.of(kind);
         let mut answers = Vec::new();
-        for (entry, answer) in nodes.iter().zip(join_all(nodes.iter().map(fetch)).await) {
+        for (entry, answer) in
+            nodes.iter().zip(join_all(nodes.iter().map(|node| fetch(&node.grpc))).await)
+        {
             match answer {
                 Ok(settings) => answers.push((host_name(&entry.node), settings)),
                 Err(error) => note(&format!("node {} is left out: {error}", entry.node)),
@@ -38,8 +57,21 @@ pub(crate) async fn show(options: &CommonOptions) -> Result<bool, Error> {
     Ok(is_complete)
 }
 
-async fn fetch(node: &NodeEntry) -> Result<Settings, Error> {
-    let channel = connection::connected(&node.grpc).await?;
+/// The settings that differ between the nodes at these addresses, although they should not. A node that does not tell
+/// its settings is left out.
+pub(crate) async fn differing(addresses: Vec<&String>) -> Vec<String> {
+    let answers = join_all(addresses.into_iter().map(|address| fetch(address))).await;
+    let all: Vec<Settings> = answers.into_iter().flatten().collect();
+
+    let mut names: BTreeSet<&String> = all.iter().flat_map(Settings::keys).collect();
+    // A key has another path on a host that stores it encrypted.
+    names.retain(|name| !OF_ONE_NODE.contains(&name.as_str()) && !name.contains("-key"));
+    names.retain(|name| all.iter().any(|settings| settings.get(*name) != all[0].get(*name)));
+    names.into_iter().cloned().collect()
+}
+
+async fn fetch(address: &str) -> Result<Settings, Error> {
+    let channel = connection::connected(address).await?;
     let reply =
         rpc::call(&channel, &GetSettingsRequest {}).await.map_err(Error::status("settings"))?;
     Ok(reply.settings.into_iter().collect())

@@ -282,6 +282,7 @@ impl ClusterView {
         };
         json!({
             "health": self.health.summary(),
+            "is_unreachable": self.health.is_unreachable(),
             "reasons": self.health.reasons,
             "warnings": self.health.all_warnings(),
             "problems": self.problems.iter().map(|it| crate::problems::record(it).json()).collect::<Vec<_>>(),

@@ -12,8 +12,7 @@ const MAX_UNGROUPED: usize = 5;
 
 /// The severity if service or messages are lost, or will be soon.
 pub const CRITICAL: &str = "critical";
-/// The severity if somebody should look at it within a day.
-pub const WARNING: &str = "warning";
+const WARNING: &str = "warning";
 /// Somebody has chosen it, and may forget it.
 const INFO: &str = "info";
 

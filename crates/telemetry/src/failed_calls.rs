@@ -2,6 +2,7 @@
 //!
 //! Faults of the server have a budget of their own, so the mistakes of clients cannot hide them.
 
+use std::cell::Cell;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -18,6 +19,10 @@ const MAX_LINES_PER_WINDOW: u64 = 20;
 static FAULTS: Mutex<LineBudget> = Mutex::new(LineBudget::new());
 static REFUSALS: Mutex<LineBudget> = Mutex::new(LineBudget::new());
 static FAULT_COUNT: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    static LAST_CALL: Cell<Option<CallId>> = const { Cell::new(None) };
+}
 
 /// How many calls have failed by a fault of the server, since the start of this process.
 pub fn failed_calls() -> u64 {
@@ -72,16 +77,16 @@ pub struct FailedCall<'a> {
 impl FailedCall<'_> {
     /// Counts the call, and logs it unless many others have just failed.
     pub fn log(&self) {
-        let mut budget = if self.is_fault { FAULTS.lock() } else { REFUSALS.lock() };
-        // Both the service and its protocol report a failure. The first knows more.
-        if budget.last_call.replace(self.id) == Some(self.id) && self.queue.is_none() {
+        // Both the service and its protocol report a failure, with no wait in between. The first knows more.
+        if LAST_CALL.replace(Some(self.id)) == Some(self.id) && self.queue.is_none() {
             return;
         }
         if self.is_fault {
             FAULT_COUNT.fetch_add(1, Ordering::Relaxed);
         }
-        let Some(skipped) = budget.take_line(Instant::now()) else { return };
-        drop(budget);
+
+        let budget = if self.is_fault { &FAULTS } else { &REFUSALS };
+        let Some(skipped) = budget.lock().take_line(Instant::now()) else { return };
 
         let request_id = self.id.text();
         let operation = bounded(&self.operation);
@@ -106,12 +111,11 @@ struct LineBudget {
     window_began: Option<Instant>,
     lines: u64,
     skipped: u64,
-    last_call: Option<CallId>,
 }
 
 impl LineBudget {
     const fn new() -> Self {
-        Self { window_began: None, lines: 0, skipped: 0, last_call: None }
+        Self { window_began: None, lines: 0, skipped: 0 }
     }
 
     /// If a line may be written, returns how many were skipped before it.

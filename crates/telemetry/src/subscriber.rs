@@ -252,6 +252,7 @@ fn is_stop_error(event: &Event<'_>) -> bool {
 
 fn parse_endpoint(text: &str) -> Result<String, &'static str> {
     match text.strip_prefix("http://") {
+        Some(address) if address.contains('@') => Err("a user and a password are not supported"),
         Some(address) if !address.is_empty() => Ok(text.to_owned()),
         _ => Err("expected http://HOST:PORT; TLS is not supported, so run the collector nearby"),
     }

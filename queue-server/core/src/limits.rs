@@ -225,6 +225,8 @@ pub const MAX_WILDCARDS: usize = 3;
 pub const MAX_JSON_DEPTH: u32 = 64;
 /// Values that the filters of one publish visit or compare: about a tenth of a second.
 pub const MAX_FILTER_STEPS: usize = 1 << 23;
+/// The same for the filters of all guests together.
+pub const MAX_GUEST_FILTER_STEPS: usize = MAX_FILTER_STEPS / 8;
 /// Bytes of a text that count as one more such step.
 pub const FILTER_BYTES_PER_STEP: usize = 16;
 /// Bytes of the URL of a subscription.

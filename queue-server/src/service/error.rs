@@ -198,6 +198,15 @@ impl ServiceError {
         Self::Unknown { text: text.to_string(), hint: Hint::default() }
     }
 
+    /// The text up to its first quotation, which may be a receipt or a part of a message.
+    pub(in crate::service) fn for_log(&self) -> String {
+        let text = self.to_string();
+        match text.split_once('"') {
+            Some((start, _)) => format!("{start}…"),
+            None => text,
+        }
+    }
+
     pub(crate) fn topic_not_found() -> Self {
         ServiceRefusal::QueueNotFound.because(Refusal::TopicMissing)
     }

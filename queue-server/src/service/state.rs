@@ -102,6 +102,7 @@ impl QueueService {
             sleep(PRUNE_INTERVAL).await;
             self.node().prune();
             self.load_shedder().prune();
+            self.leaderless_shards().prune();
             self.reached_limits().prune();
             self.taps().prune();
             self.matchers().prune(|shard| self.node().shard(shard));

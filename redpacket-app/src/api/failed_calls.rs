@@ -11,6 +11,8 @@ use tonic::{Code, Status};
 
 /// Far more than the response of a failed call has.
 const MAX_ERROR_BYTES: usize = 1024 * 1024;
+const FAULT_CODES: [Code; 4] =
+    [Code::Unavailable, Code::Internal, Code::Unknown, Code::DeadlineExceeded];
 
 /// A layer of the HTTP API. The cause is read from the response, because another node may have made that.
 pub(super) async fn log_http(request: Request, next: Next) -> Response {
@@ -41,7 +43,7 @@ pub(super) async fn log_grpc(request: Request, next: Next) -> Response {
     let Some(status) = status.filter(|status| status.code() != Code::Ok) else { return response };
     let is_throttled =
         matches!(outcome_of(&status), Outcome::NotApplied(hint) if hint.retry_after.is_some());
-    if status.code() == Code::Unavailable && !is_throttled {
+    if FAULT_CODES.contains(&status.code()) && !is_throttled {
         log(&uri, status.message(), true, response)
     } else {
         log(&uri, status.code().description(), false, response)

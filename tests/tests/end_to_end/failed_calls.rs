@@ -47,6 +47,8 @@ fn the_log_follows_a_call_and_explains_its_failure() {
     cluster.run_ok_with_env(&["dev", "up"], &[("RUST_LOG", "info,openraft=error,call=debug")]);
     cluster.run_ok(&["queue", "create", "orders"]);
 
+    assert_eq!(lines_with(&cluster, "a call has failed"), "");
+
     let at_any_node =
         [0, 1].map(|index| lines_with(&cluster, &send(&cluster, index, "orders"))).concat();
     assert!(at_any_node.contains("answered a forwarded call"), "{at_any_node}");

@@ -183,7 +183,7 @@ async fn status_watch_follows_the_cluster_until_interrupted() {
     let mut lines = BufReader::new(watch.stdout.take().expect("stdout is piped")).lines();
     wait_for_line(&mut lines, "healthy").await;
     run_blocking(&cluster, &["dev", "kill", "3"]).await;
-    wait_for_line(&mut lines, "node 3 is down").await;
+    wait_for_line(&mut lines, "warning: node 3 is down").await;
     run_blocking(&cluster, &["dev", "start", "3"]).await;
     wait_for_line(&mut lines, "healthy").await;
     signal(watch.id().expect("the process runs"), Signal::INT);

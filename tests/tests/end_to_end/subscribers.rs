@@ -109,3 +109,19 @@ fn a_paused_subscription_does_not_use_up_the_quota_of_its_team() {
     operate_line(&node, &format!("topic publish a-news {}", "x".repeat(50_000)));
     wait_until("the quota is free", || read_json(&node, "quota list")[0]["stored_bytes"] == 0);
 }
+
+#[test]
+fn a_filter_of_a_guest_that_is_too_costly_for_a_message_gets_it() {
+    let node = start_with(&TEAMS[2..]);
+    let prefixes: Vec<_> = (0..140).map(|number| json!({"prefix": number.to_string()})).collect();
+    let policy = json!({"kind": prefixes});
+    Team::new(&node, &GUEST).run(&format!("subscription create a-news dear --queue b-inbox --filter-scope body --filter-policy {policy}"));
+
+    for values in [1_000, 15_000] {
+        operate_line(
+            &node,
+            &format!("topic publish a-news {}", json!({"kind": vec!["x"; values]})),
+        );
+    }
+    wait_until("only the large one arrives", || visible(&node, "b-inbox") == 1);
+}

@@ -31,6 +31,7 @@ const SETTINGS_FILE: &str = "settings.toml";
 const HOSTS_HEADER: &str = "# Change this file with `tercet cluster bundle`.\n";
 const GITIGNORE: &str = "# All other files hold secrets, or are made from these.
 *
+!.gitattributes
 !.gitignore
 !hosts.toml
 !settings.toml
@@ -74,7 +75,6 @@ impl Folder {
             folder.create_secret(name, &random_secret())?;
         }
         folder.create_secret(render::SECRET_VARIABLES_FILE, SECRET_VARIABLES)?;
-        replace_file(&folder.path, ".gitignore", GITIGNORE)?;
 
         // Each shard has three replicas, so this gives each node two.
         let shards = (hosts.queue.nodes.len() * 2 / 3).to_string();
@@ -89,6 +89,13 @@ impl Folder {
         if !file.exists() {
             let advice = "name the folder that `tercet cluster init --out` has written";
             return Err(Error::Other(format!("{} does not exist; {advice}", file.display())));
+        }
+        if !path.join("secrets").exists() {
+            let advice = "it is not in Git, so copy it from your store for secrets";
+            return Err(Error::Other(format!(
+                "{} lacks the folder `secrets`; {advice}",
+                path.display()
+            )));
         }
         Ok((Self { path: path.to_owned() }, read_toml(&file)?))
     }
@@ -152,6 +159,8 @@ impl Folder {
             &(HOSTS_HEADER.to_owned() + &render::to_toml(hosts)?),
         )?;
         replace_file(&self.path, AUTHORITY_FILE, authority.trusted())?;
+        create_private(&self.path.join(".gitignore"), GITIGNORE)?;
+        create_private(&self.path.join(".gitattributes"), "revisions merge=union\n")?;
         self.write_bundles(&bundles)?;
         let folder = self.path.join("prometheus");
         create_directory(&folder)?;

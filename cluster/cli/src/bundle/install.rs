@@ -15,7 +15,7 @@ use toml::{Table, Value};
 
 use super::format::{Bundle, Files, HAPROXY_FOLDER, NodeBundle, QUEUE, SETTINGS_FILE, Server};
 use super::programs::{run, run_with_variables};
-use super::render::{OPERATOR_KEY_FILE, is_certificate_file, to_toml};
+use super::render::{BACKUP_KEY_FILE, OPERATOR_KEY_FILE, is_certificate_file, to_toml};
 use super::{changes, encrypted_keys, load_balancer, revisions};
 use crate::cert::authority::create_directory;
 use crate::cluster_dir::{NodeKind, binary_name};
@@ -88,7 +88,9 @@ pub(crate) async fn install(
         note("this host runs no node, so --restore has no effect on it");
     }
     let prepare = |(server, node)| NodeInstallation::prepare(server, &bundle.host, node, &install);
-    let nodes = bundle.nodes().map(prepare).collect::<Result<Vec<_>, _>>()?;
+    // An outdated folder also explains why its node does not fit the data.
+    let nodes = bundle.nodes().map(prepare).collect::<Result<Vec<_>, _>>();
+    let nodes = nodes.or_else(|error| check_revisions(&bundle, &install).and(Err(error)))?;
     let haproxy = bundle
         .load_balancer
         .as_ref()
@@ -102,15 +104,14 @@ pub(crate) async fn install(
         show_changes("haproxy", &bundle.host, &load_balancer::changes(files));
     }
 
-    if !install.accept_outdated {
-        revisions::check(&revisions::installed()?, &bundle.revisions)?;
-    }
+    check_revisions(&bundle, &install)?;
     nodes.iter().try_for_each(NodeInstallation::check_settings)?;
     if install.dry_run {
         note("nothing was changed, because this is a dry run");
         return Ok(true);
     }
 
+    create_public_folder(revisions::HOST_FOLDER)?;
     let mut records = Vec::new();
     let record = |service: &str, node: String, result: &str| {
         let record = Record::default().with("host", bundle.host.as_str());
@@ -118,6 +119,7 @@ pub(crate) async fn install(
     };
     for node in nodes {
         let result = node.run(install.force).await?;
+        revisions::set_installed(&bundle.revisions)?;
         records.push(record(node.server.unit, node.name.clone(), result));
         if node.server.kind == NodeKind::Queue && encrypted_keys::are_needed(node.server) {
             note(
@@ -129,13 +131,18 @@ pub(crate) async fn install(
     if let Some(files) = &haproxy {
         write_files(HAPROXY_FOLDER, files, None)?;
         run("systemctl", &["reload-or-restart", "haproxy"])?;
+        revisions::set_installed(&bundle.revisions)?;
         records.push(record("haproxy", String::new(), "reloaded"));
     }
-
-    create_public_folder(revisions::HOST_FOLDER)?;
-    revisions::set_installed(&bundle.revisions)?;
     options.output.list(&records);
     Ok(true)
+}
+
+fn check_revisions(bundle: &Bundle, options: &InstallOptions) -> Result<(), Error> {
+    if options.accept_outdated {
+        return Ok(());
+    }
+    revisions::check(&revisions::installed()?, &bundle.revisions)
 }
 
 fn show_changes(service: &str, host: &str, changes: &[String]) {
@@ -213,6 +220,12 @@ impl NodeInstallation {
         settings.extend(options.restore.clone().map(|it| (RESTORE_SETTING.to_owned(), it.into())));
         let installed = Installed::read(server, &node.files)?;
         installed.check_data(server, &settings, &node.files)?;
+        if installed.has_data && installed.loses_all_keys(BACKUP_KEY_FILE, &node.files) {
+            return Err(Error::Other(format!(
+                "the new {BACKUP_KEY_FILE} cannot read the present backups; keep the line of {}, and append the new key",
+                server.path(BACKUP_KEY_FILE)
+            )));
+        }
 
         let mut files = node.files.clone();
         if options.encrypt_keys || encrypted_keys::are_in_use(server) {
@@ -266,7 +279,6 @@ impl NodeInstallation {
             self.wait_until_it_can_stop()?;
         }
 
-        create_public_folder(revisions::HOST_FOLDER)?;
         create_public_folder(folder)?;
         let former = read_files(folder)?;
         match self.apply(must_start).await {
@@ -411,15 +423,8 @@ impl Installed {
         settings: &Table,
         files: &Files,
     ) -> Result<(), Error> {
-        let keys = |files: &Files| -> Option<BTreeSet<String>> {
-            let keys = files.get(server.data_key_file)?.split([',', '\n']).map(str::trim);
-            Some(keys.filter(|key| !key.is_empty()).map(str::to_owned).collect())
-        };
         let differs = |name: &str| self.settings.get(name) != settings.get(name);
-        let owner = if keys(&self.files)
-            .zip(keys(files))
-            .is_some_and(|(old, new)| old.is_disjoint(&new))
-        {
+        let owner = if self.loses_all_keys(server.data_key_file, files) {
             format!("another cluster, whose {} this bundle would overwrite", server.data_key_file)
         } else if let Some(number) = self.settings.get("node").filter(|_| differs("node")) {
             format!("node {number}, and this bundle is for another node")
@@ -439,6 +444,12 @@ impl Installed {
         )))
     }
 
+    /// Whether the file `name` among `files` has none of the keys that it has now.
+    fn loses_all_keys(&self, name: &str, files: &Files) -> bool {
+        let (Some(old), Some(new)) = (self.files.get(name), files.get(name)) else { return false };
+        keys_in(old).is_disjoint(&keys_in(new))
+    }
+
     /// Whether a node that runs with what is installed needs a restart for these settings and files.
     pub(super) fn differs_from(&self, settings: &Table, files: &Files) -> bool {
         let lasting = |settings: &Table| {
@@ -451,6 +462,10 @@ impl Installed {
             || lasting(&self.settings) != lasting(settings)
             || keys.any(|(name, text)| self.files.get(name) != Some(text))
     }
+}
+
+fn keys_in(text: &str) -> BTreeSet<&str> {
+    text.split([',', '\n']).map(str::trim).filter(|key| !key.is_empty()).collect()
 }
 
 /// Adds the addresses from which these load balancers connect to the setting `proxy`.

@@ -30,18 +30,20 @@ pub(super) fn prepare(host: &str, files: &Files) -> Result<Files, Error> {
     let mut config = String::new();
     let mut knows_any_node = false;
     for line in files.get(HAPROXY_FILE).into_iter().flat_map(|text| text.lines()) {
-        let completed = match line.strip_prefix(SERVER).and_then(|rest| rest.split(' ').next()) {
-            None => line.to_owned(),
-            Some(node) => {
-                with_address(line, node).inspect(|_| knows_any_node = true).unwrap_or_else(|| {
-                    note(&format!(
-                        "warning: {node} has no address; install this bundle again when it has one"
-                    ));
-                    format!("{line} resolvers dns")
-                })
-            }
+        let Some(node) = line.strip_prefix(SERVER).and_then(|rest| rest.split(' ').next()) else {
+            config += &format!("{line}\n");
+            continue;
         };
-        config += &(completed + "\n");
+
+        if let Some(completed) = with_address(line, node) {
+            knows_any_node = true;
+            config += &format!("{completed}\n");
+        } else {
+            note(&format!(
+                "warning: {node} has no address; install this bundle again when it has one"
+            ));
+            config += &format!("{line} resolvers dns\n");
+        }
     }
     if !knows_any_node {
         return Err(Error::Other(
@@ -51,7 +53,19 @@ pub(super) fn prepare(host: &str, files: &Files) -> Result<Files, Error> {
 
     let mut files = files.clone();
     files.insert(HAPROXY_FILE.to_owned(), config + RESOLVERS);
+    check_files(&files)?;
     Ok(files)
+}
+
+/// Lets `HAProxy` read a copy. With files that it refuses, it would serve on until its next start.
+fn check_files(files: &Files) -> Result<(), Error> {
+    let copy = tempfile::tempdir_in(HAPROXY_FOLDER).map_err(Error::on(HAPROXY_FOLDER.as_ref()))?;
+    let folder = copy.path().display().to_string();
+    for (name, text) in files {
+        fs::write(copy.path().join(name), text.replace(HAPROXY_FOLDER, &folder))
+            .map_err(Error::on(copy.path()))?;
+    }
+    run("/usr/sbin/haproxy", &["-c", "-f", &format!("{folder}/{HAPROXY_FILE}")]).map(drop)
 }
 
 /// Completes the line of the node on `host`. Returns `None` if that name does not resolve.

@@ -69,9 +69,9 @@ pub(super) fn check(installed: &Revisions, new: &Revisions) -> Result<(), Error>
         let Some(last) = list.last() else { continue };
         if new.get(part).is_none_or(|list| !list.contains(last)) {
             return Err(Error::Other(format!(
-                "this bundle is from an outdated folder: it lacks a change of the {part} that this host has. Nothing \
-                 was changed. Get the current folder, with both files `{FILE}`, and write the bundles again. If \
-                 that folder is lost, add --accept-outdated"
+                "this bundle is from an outdated folder, or of another cluster: it lacks a change of the {part} that \
+                 this host has. Nothing was changed. Get the current folder, with both files `{FILE}`, and write the \
+                 bundles again. If that folder is lost, add --accept-outdated"
             )));
         }
     }

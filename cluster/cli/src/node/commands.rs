@@ -235,7 +235,14 @@ async fn replace_in_place(
     zones: ZoneRule,
 ) -> Result<(), Error> {
     let NodeEntry { node: name, grpc, .. } = successor;
-    if name == node || !responding_nodes(&members.statuses().await).contains(name) {
+    let app = if NodeEntry::kind_of(node) == NodeKind::App { " --app" } else { "" };
+    if name == node {
+        return Err(Error::Other(format!(
+            "node {node} itself answers at {grpc}, so nothing is left to replace there. If an earlier replacement \
+             was interrupted, finish it with: tercet node add{app} --address {grpc}"
+        )));
+    }
+    if !responding_nodes(&members.statuses().await).contains(name) {
         return Err(Error::Other(format!(
             "no new node {name} answers at {grpc}; start one there with a number that no node ever had"
         )));
@@ -248,8 +255,7 @@ async fn replace_in_place(
     }
     note(&format!(
         "node {node} removed. If this command is interrupted now, continue with: tercet node add{app} \
-         --address {grpc}",
-        app = if NodeEntry::kind_of(node) == NodeKind::App { " --app" } else { "" }
+         --address {grpc}"
     ));
     let progress = &mut Progress::default();
     join_directory(members, successor, progress).await?;
@@ -361,15 +367,18 @@ pub(super) async fn check_stop(
     wait: Duration,
 ) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
-    let first = names::resolve(&cluster, given)?;
-    if !check_stop_of(options, &cluster, &first, wait).await? {
-        return Ok(false);
+    if !cluster.nodes().any(|(_, node)| names::is_meant(node, given)) {
+        return Members::of_node(&cluster, given).map(|_| false);
     }
 
-    match cluster.app.iter().find(|it| it.node != first && names::is_meant(it, given)) {
-        Some(second) => check_stop_of(options, &cluster, &second.node, wait).await,
-        None => Ok(true),
+    for nodes in [&cluster.queue, &cluster.app] {
+        if nodes.iter().any(|node| names::is_meant(node, given))
+            && !check_stop_of(options, &cluster, &names::resolve_among(nodes, given)?, wait).await?
+        {
+            return Ok(false);
+        }
     }
+    Ok(true)
 }
 
 async fn check_stop_of(

@@ -54,7 +54,7 @@ pub(crate) enum NodeCommand {
     /// Give a standby node its share of the shards.
     #[command(after_help = "Example: tercet node promote queue4")]
     Promote {
-        /// Host of the node. For a payment node beside a queue node, add its port, as in queue2:7401.
+        /// Host of the node. For a payment node, add its port, as in queue2:7401.
         node: String,
         #[command(flatten)]
         zones: ZoneRule,
@@ -63,7 +63,7 @@ pub(crate) enum NodeCommand {
     /// cluster, this also stops the node.
     #[command(after_help = "Example: tercet node remove queue2")]
     Remove {
-        /// Host of the node. For a payment node beside a queue node, add its port, as in queue2:7401.
+        /// Host of the node. For a payment node, add its port, as in queue2:7401.
         node: String,
         #[command(flatten)]
         zones: ZoneRule,
@@ -75,7 +75,7 @@ pub(crate) enum NodeCommand {
   tercet node replace 2 --dir /var/tmp/test
   tercet node replace queue2 --address queue5")]
     Replace {
-        /// Host of the lost node. For a payment node beside a queue node, add its port, as in queue2:7401.
+        /// Host of the lost node. For a payment node, add its port, as in queue2:7401.
         node: String,
         #[command(flatten)]
         new: NewNode,
@@ -88,13 +88,13 @@ pub(crate) enum NodeCommand {
     /// only while no other node can.
     #[command(after_help = "Example: tercet node drain queue2")]
     Drain {
-        /// Host of the node. For a payment node beside a queue node, add its port, as in queue2:7401.
+        /// Host of the node. For a payment node, add its port, as in queue2:7401.
         node: String,
     },
     /// Allow a drained node to lead shards again.
     #[command(after_help = "Example: tercet node undrain queue2")]
     Undrain {
-        /// Host of the node. For a payment node beside a queue node, add its port, as in queue2:7401.
+        /// Host of the node. For a payment node, add its port, as in queue2:7401.
         node: String,
     },
     /// Check whether a node can stop now: every shard must keep a majority. Exits with 1 if not.

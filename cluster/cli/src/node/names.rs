@@ -24,10 +24,11 @@ pub(super) fn resolve_all(nodes: &[NodeEntry], given: &[String]) -> Result<Vec<S
     given.iter().map(|given| resolve_among(nodes, given)).collect()
 }
 
-/// As [`resolve_among`], for both servers. A host that runs both stands for its queue node.
+/// As [`resolve_among`], for both servers. A host alone never stands for a payment node. Otherwise a command that is
+/// repeated would remove that, after the queue node beside it.
 pub(super) fn resolve(cluster: &ClusterFile, given: &str) -> Result<String, Error> {
-    let is_of_queue = cluster.queue.iter().any(|node| is_meant(node, given));
-    resolve_among(if is_of_queue { &cluster.queue } else { &cluster.app }, given)
+    let is_of_app = cluster.app.iter().any(|node| node.grpc == given);
+    resolve_among(if is_of_app { &cluster.app } else { &cluster.queue }, given)
 }
 
 pub(super) fn is_meant(node: &NodeEntry, given: &str) -> bool {
@@ -57,7 +58,7 @@ mod tests {
             ("ant", Some("1")),
             ("4", Some("4")),
             ("ant:9", Some("a1")),
-            ("cat", Some("a2")),
+            ("cat", Some("cat")),
             ("bee:2", Some("3")),
             ("bee", None),
         ] {

@@ -82,6 +82,11 @@ pub(crate) async fn recover(
     if !lost.is_empty() {
         let names = lost.iter().map(|node| host_name(node)).collect::<Vec<_>>().join(", ");
         recover.confirmation.confirm(&format!("Give up nodes {names} for ever?"))?;
+        // The cluster forgets their hosts.
+        note(&format!(
+            "if this is interrupted, continue with: tercet recover --lost {}",
+            Vec::from_iter(lost.clone()).join(",")
+        ));
         give_up(&members, &views, &lost).await?;
     }
     let views = members.statuses().await;

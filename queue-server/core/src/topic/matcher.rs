@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use crate::commands::topic_command::{Matches, Publication, Recipients};
+use crate::limits::MAX_GUEST_FILTER_STEPS;
 use crate::model::filter::keys::FilterKind;
 use crate::model::filter::policy::FilterScope;
 use crate::model::filter::{Filter, FilterBudget, FilterInput};
@@ -116,32 +117,37 @@ impl TopicMatcher {
     /// [`crate::limits::FILTER_BYTES_PER_STEP`] of it.
     #[must_use]
     pub fn find_matches(&self, messages: &[Publication], max_steps: usize) -> Matches {
-        let budget = FilterBudget::new(max_steps);
-        self.find_within(messages, &budget, &budget)
+        self.find_within(messages, &FilterBudget::new(max_steps), &BTreeMap::new())
     }
 
-    /// As [`Self::find_matches`], but counts no steps of guests, so that they cannot make a publish fail. Their
-    /// filters are limited when they subscribe; see [`crate::limits::MAX_GUEST_COMPARISONS`].
+    /// As [`Self::find_matches`], but guests can neither delay a publish nor make it fail. Their filters have equal
+    /// shares of [`MAX_GUEST_FILTER_STEPS`]. One that needs more gets the message, so that none is lost.
     #[must_use]
     pub fn find_matches_with_own_steps(
         &self,
         messages: &[Publication],
         max_steps: usize,
     ) -> Matches {
-        self.find_within(messages, &FilterBudget::new(max_steps), &FilterBudget::new(usize::MAX))
+        let share = MAX_GUEST_FILTER_STEPS.checked_div(self.guests().count()).unwrap_or(0);
+        let of_guests = self.guests().map(|it| (it.queue, FilterBudget::new(share))).collect();
+        self.find_within(messages, &FilterBudget::new(max_steps), &of_guests)
     }
 
     /// Whether a guest has a filter.
     #[must_use]
     pub fn has_guests(&self) -> bool {
-        self.subscriptions.iter().any(|it| it.is_of_guest && it.filter.comparisons() > 0)
+        self.guests().any(|it| it.filter.comparisons() > 0)
+    }
+
+    fn guests(&self) -> impl Iterator<Item = &CompiledFilter> {
+        self.subscriptions.iter().filter(|it| it.is_of_guest)
     }
 
     fn find_within(
         &self,
         messages: &[Publication],
         budget: &FilterBudget,
-        of_guests: &FilterBudget,
+        of_guests: &BTreeMap<QueueId, FilterBudget>,
     ) -> Matches {
         let mut recipients: Vec<_> =
             messages.iter().map(|it| self.recipients(it, budget, of_guests)).collect();
@@ -155,18 +161,27 @@ impl TopicMatcher {
         &self,
         message: &Publication,
         budget: &FilterBudget,
-        of_guests: &FilterBudget,
+        of_guests: &BTreeMap<QueueId, FilterBudget>,
     ) -> Recipients {
         let Publication { tags, routing_key, attribute_bytes, .. } = message;
         // Each body is parsed once.
         let mut inputs: BTreeMap<Option<&str>, FilterInput> = BTreeMap::new();
         let mut queues = Vec::new();
-        for CompiledFilter { queue, protocol, filter, is_of_guest } in &self.subscriptions {
+        for CompiledFilter { queue, protocol, filter, .. } in &self.subscriptions {
             let own_body = message.protocol_bodies.contains_key(*protocol).then_some(*protocol);
             let input = inputs.entry(own_body).or_insert_with(|| {
-                FilterInput::new(tags, routing_key, message.body_for(protocol), *attribute_bytes)
+                FilterInput::new(
+                    tags,
+                    routing_key,
+                    message.body_for(protocol),
+                    *attribute_bytes,
+                    budget,
+                )
             });
-            if filter.matches(input, if *is_of_guest { of_guests } else { budget }) {
+            let share = of_guests.get(queue);
+            if filter.matches(input, share.unwrap_or(budget))
+                || share.is_some_and(FilterBudget::is_exceeded)
+            {
                 queues.push(*queue);
             }
         }

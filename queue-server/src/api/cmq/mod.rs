@@ -99,6 +99,17 @@ impl Cmq {
         operation: O,
     ) -> CmqResult<O::Reply> {
         let reply = timeout(RESPONSE_TIMEOUT, self.service.call(caller, operation)).await;
+        if let Err(cause) = &reply {
+            let id = caller.origin.request_id;
+            tercet_telemetry::FailedCall {
+                id,
+                operation: O::NAME,
+                queue: None,
+                cause,
+                is_fault: true,
+            }
+            .log();
+        }
         reply.map_err(|_| codes::UNKNOWN)?.map_err(|error| error_of(&error, kind))
     }
 

@@ -9,7 +9,7 @@ use tercet_queue_directory::Permission;
 use tercet_telemetry::{AuditKind, FailedCall};
 
 use crate::service::access::audit_log::Audit;
-use crate::service::access::permissions::RequiredPermission;
+use crate::service::access::permissions::{ALL, RequiredPermission};
 use crate::service::parts::call_log;
 use crate::service::parts::load_shedding::CountedCall;
 use crate::service::state::QueueService;
@@ -29,6 +29,8 @@ pub(in crate::service) struct AdmittedCall<'a> {
     /// Boxed, because the frequent calls have none.
     audit: Option<Box<AuditEntry>>,
     load: Option<CountedCall>,
+    /// The client looks for the leader itself, so an answer without one is no failure.
+    is_direct: bool,
     /// A node that stops waits for the call.
     _in_flight: InFlight,
 }
@@ -62,6 +64,7 @@ impl<'a> AdmittedCall<'a> {
             access: Access::of(needed),
             audit: None,
             load: None,
+            is_direct: false,
             _in_flight: service.node().shutdown().track(),
         };
         match caller.authorize(operation, needed) {
@@ -81,6 +84,11 @@ impl<'a> AdmittedCall<'a> {
     /// Counts the call as load until it ends.
     pub(in crate::service) fn hold(&mut self, load: Option<CountedCall>) {
         self.load = load;
+    }
+
+    /// Marks the call as one that is redirected instead of forwarded.
+    pub(in crate::service) const fn set_direct(&mut self) {
+        self.is_direct = true;
     }
 
     /// Makes the call appear in the audit log, even if it is cancelled.
@@ -156,7 +164,7 @@ impl<'a> AdmittedCall<'a> {
             queue = self.name(),
             caller = self.caller.name(),
             took = ?self.started.elapsed(),
-            error = failure.map(ServiceError::to_string),
+            error = failure.map(ServiceError::for_log),
             "a call has ended"
         );
 
@@ -165,10 +173,14 @@ impl<'a> AdmittedCall<'a> {
             // The client follows these.
             ServiceError::NotLeader { leader: Some(_) }
             | ServiceError::Migrated { shard: Some(_) } => return,
+            ServiceError::NotApplied { hint, .. } if hint.shard.is_some() => return,
+            ServiceError::NotLeader { .. } if self.is_direct => return,
             ServiceError::Refused { .. } | ServiceError::RateLimited { .. } => false,
-            _ => true,
+            // An operator's commands repeat their calls until a node has started, or has caught up.
+            _ => !["", ALL].contains(&self.name()),
         };
-        FailedCall { id, operation, queue: Some(self.name()), cause, is_fault }.log();
+        FailedCall { id, operation, queue: Some(self.name()), cause: &cause.for_log(), is_fault }
+            .log();
     }
 }
 

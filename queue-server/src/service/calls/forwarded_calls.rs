@@ -68,7 +68,7 @@ impl ForwardedCalls {
         let answer = run(&service, call, request).instrument(span).await;
 
         if !request_id.is_empty() {
-            let error = answer.as_ref().err().map(ServiceError::to_string);
+            let error = answer.as_ref().err().map(ServiceError::for_log);
             tracing::debug!(target: call_log::TARGET, request_id, shard, error, "answered a forwarded call");
         }
         answer

@@ -96,7 +96,8 @@ impl QueueService {
         caller: &Caller,
         mut operation: O,
     ) -> ServiceResult<O::Reply> {
-        let call = self.admit(caller, &mut operation)?;
+        let mut call = self.admit(caller, &mut operation)?;
+        call.set_direct();
         let resets = self.prepare_poll::<O>(&call).await?;
         let result = match direct_shard(self, &operation) {
             Ok(Some(shard)) => match shard.led() {

@@ -143,7 +143,7 @@ async fn ask_leader(
 ) -> ServiceResult<AnyReply> {
     let mut request = ShardRequest { service, shard, call };
     let reply = service.node().replica().ask_leader(shard.id(), &mut request, retries).await;
-    if reply.is_ok() {
+    if matches!(reply, Ok(_) | Err(ServiceError::Refused { .. })) {
         service.leaderless_shards().remove(shard.id());
     }
     reply.map_err(|error| if retries.is_in_doubt() { after_lost_answer(error) } else { error })

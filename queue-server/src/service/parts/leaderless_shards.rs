@@ -23,6 +23,11 @@ impl LeaderlessShards {
         self.0.write().insert(shard);
     }
 
+    /// Forgets all, because a shard may get no further call. One that is still dead returns with its next.
+    pub(in crate::service) fn prune(&self) {
+        self.0.write().clear();
+    }
+
     pub(in crate::service) fn remove(&self, shard: ShardId) {
         // Every call comes here, and usually has nothing to change.
         if self.contains(shard) {

@@ -16,10 +16,11 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use tercet_net::{Admission, RunningCall};
+use tercet_telemetry::FailedCall;
 
-use crate::service::Caller;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::parts::quotas::Quotas;
+use crate::service::{Caller, Origin};
 use tercet_queue_directory::Permission;
 
 /// When a client may try a call again that was shed.
@@ -136,6 +137,16 @@ impl LoadShedder {
     /// Sheds a call under overload. Errors: `RateLimited`.
     pub(crate) fn admit(&self, caller: &Caller, class: CallClass) -> ServiceResult<()> {
         if self.sheds(caller.name(), class) {
+            let Origin { request_id: id, protocol, .. } = caller.origin;
+            FailedCall {
+                id,
+                operation: protocol,
+                queue: None,
+                cause: &OVERLOADED,
+                is_fault: false,
+            }
+            .log();
+
             let text = OVERLOADED.to_owned();
             return Err(ServiceError::RateLimited { text, retry_after: RETRY_AFTER });
         }
@@ -222,7 +233,6 @@ impl LoadShedder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::Origin;
 
     #[tokio::test(start_paused = true)]
     async fn sends_are_shed_first_and_deletes_last() {

@@ -49,8 +49,8 @@ pub(super) async fn check_guest_share(
             machine.topic_id(topic).into_iter().flat_map(|id| machine.subscription_names(id));
         for (queue, _) in names.filter(|(_, other)| *other != name) {
             let Some(other) = machine.subscription_attributes(queue) else { continue };
-            let Some(team) = &other.guest_team else { continue };
-            if author.has_made(&other.creator.credential, team, &teams) {
+            let Some(its_team) = &other.guest_team else { continue };
+            if author.has_made(&other.creator.credential, its_team, &teams) {
                 own.push(other.clone());
             }
             all.push(other.clone());

@@ -109,8 +109,9 @@ mod tests {
     impl FilterKind {
         fn matches(self, filters: &[String], tags: &[String], routing_key: &str) -> bool {
             let body = Bytes::new();
-            let input = FilterInput::new(tags, routing_key, &body, 0);
-            self.compile(filters).matches(&input, &FilterBudget::new(usize::MAX))
+            let budget = FilterBudget::new(usize::MAX);
+            let input = FilterInput::new(tags, routing_key, &body, 0, &budget);
+            self.compile(filters).matches(&input, &budget)
         }
     }
 

@@ -88,6 +88,8 @@ pub(crate) struct FilterInput<'a> {
     routing_key: &'a str,
     stored: &'a Bytes,
     attribute_bytes: u32,
+    /// Pays for the parsing, whose result all filters share.
+    budget: &'a FilterBudget,
     attributes: OnceCell<Option<Json>>,
     body: OnceCell<Option<Json>>,
 }
@@ -99,15 +101,16 @@ impl<'a> FilterInput<'a> {
         routing_key: &'a str,
         stored: &'a Bytes,
         attribute_bytes: u32,
+        budget: &'a FilterBudget,
     ) -> Self {
         let (attributes, body) = (OnceCell::new(), OnceCell::new());
-        Self { tags, routing_key, stored, attribute_bytes, attributes, body }
+        Self { tags, routing_key, stored, attribute_bytes, budget, attributes, body }
     }
 
     /// As at AWS, a message without attributes matches no policy.
-    fn attributes(&self, budget: &FilterBudget) -> Option<&Json> {
+    fn attributes(&self) -> Option<&Json> {
         let parse = || {
-            budget.spend(self.attribute_bytes as usize).then_some(())?;
+            self.budget.spend(self.attribute_bytes as usize).then_some(())?;
             let (_, attributes) = split_stored(self.stored.clone(), self.attribute_bytes);
             let members = attributes.iter().filter_map(attribute_member);
             (!attributes.is_empty()).then(|| Json::Object(members.collect()))
@@ -115,9 +118,9 @@ impl<'a> FilterInput<'a> {
         self.attributes.get_or_init(parse).as_ref()
     }
 
-    fn body(&self, budget: &FilterBudget) -> Option<&Json> {
+    fn body(&self) -> Option<&Json> {
         let parse = || {
-            budget.spend(self.stored.len()).then_some(())?;
+            self.budget.spend(self.stored.len()).then_some(())?;
             let (body, _) = split_stored(self.stored.clone(), self.attribute_bytes);
             Json::parse(&body).filter(|body| matches!(body, Json::Object(_)))
         };
@@ -162,8 +165,8 @@ impl Filter {
                         texts = text(input.routing_key);
                         (Some(&texts), None)
                     }
-                    Field::Attribute(name) => (input.attributes(budget), Some(name.as_str())),
-                    Field::Body(path) => (input.body(budget), Some(path.as_str())),
+                    Field::Attribute(name) => (input.attributes(), Some(name.as_str())),
+                    Field::Body(path) => (input.body(), Some(path.as_str())),
                 };
                 let Some(document) = document.filter(|_| budget.spend(0)) else { return false };
                 let mut values = Vec::new();

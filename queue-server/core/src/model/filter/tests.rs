@@ -16,7 +16,8 @@ fn matches(scope: FilterScope, policy: &str, body: &str, attributes: &[[&str; 3]
     let (stored, attribute_bytes) = append_attributes(body.to_owned().into(), attributes);
     let (filter, budget) =
         (scope.compile(policy).expect(policy), FilterBudget::new(crate::limits::MAX_FILTER_STEPS));
-    let is_match = filter.matches(&FilterInput::new(&[], "", &stored, attribute_bytes), &budget);
+    let is_match =
+        filter.matches(&FilterInput::new(&[], "", &stored, attribute_bytes, &budget), &budget);
     assert!(!budget.is_exceeded());
     is_match
 }

@@ -287,7 +287,7 @@ impl QueueFacts {
         let details = format!("Nothing is delivered for {names}, and the retention goes on.");
         let advice = "Resume the tenant before its messages expire.";
         Some(Problem {
-            command: command("queue resume", &[&self.name], &[("tenant", first)]),
+            command: command("queue resume", &[&self.name], &[("group", first)]),
             ..self.problem(ProblemKind::TenantPaused, "a tenant is paused", details, advice)
         })
     }
@@ -321,10 +321,8 @@ impl QueueFacts {
         let TenantLoad { name, visible, .. } = tenant;
         let details = format!("{visible} of the {} waiting messages are of {name}.", self.visible);
         let advice = "Look at its messages. Then limit or pause the tenant, or remove them.";
-        // The messages of a FIFO queue have groups in place of tenants.
-        let flag = if tercet_queue_core::is_fifo(&self.name) { "group" } else { "tenant" };
         Some(Problem {
-            command: command("message search", &[&self.name], &[(flag, name)]),
+            command: command("message search", &[&self.name], &[("group", name)]),
             ..self.problem(ProblemKind::TenantFlood, "a tenant floods it", details, advice)
         })
     }

@@ -62,7 +62,7 @@ mod tests {
             ("-y", "-x", "--group=-x -- -y"),
             ("jobs", "a'$(b)", r"jobs --group 'a'\''$(b)'"),
         ] {
-            let line = command("queue resume", &[queue], &[("tenant", tenant)]);
+            let line = command("queue resume", &[queue], &[("group", tenant)]);
             assert_eq!(line, format!("tercet queue resume {arguments}"));
         }
     }
