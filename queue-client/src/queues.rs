@@ -13,7 +13,8 @@ use crate::error::Error;
 use crate::retry_loop::CallTarget;
 
 /// The directory: the shard that maps the names of queues and topics to their shards.
-pub(crate) const DIRECTORY: CallTarget<'static> = CallTarget::Shard(0);
+pub(crate) const DIRECTORY: CallTarget<'static> = CallTarget::Shard(DIRECTORY_SHARD);
+pub(crate) const DIRECTORY_SHARD: u32 = 0;
 
 impl Client {
     /// Creates a queue. Absent attributes get their defaults.

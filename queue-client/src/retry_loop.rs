@@ -29,6 +29,7 @@ use crate::backoff::Backoff;
 use crate::error::Error;
 use crate::limits::{BACKOFF_CAP, BACKOFF_FIRST};
 use crate::node::Node;
+use crate::queues::DIRECTORY_SHARD;
 use crate::session::{Permit, Session, SessionKind};
 use crate::state::{ClientState, NameKind};
 
@@ -342,9 +343,16 @@ impl<'a> RetryLoop<'a> {
             // for a while.
             self.state.cluster.suspect(node);
         }
+
+        // A call that belongs to a queue's shard cannot have been applied with an id of the directory.
+        let is_redirected = hint.shard.is_some() && hint.shard != shard;
+        if is_redirected && shard == Some(DIRECTORY_SHARD) && self.options.repeated_id.is_none() {
+            self.in_doubt = false;
+        }
+
         // A redirect to another shard is not followed while an earlier attempt may have been
         // applied, because only the shard of the request id has stored its outcome.
-        if hint.shard.is_some() && hint.shard != shard && !self.in_doubt {
+        if is_redirected && !self.in_doubt {
             self.follow_shard_redirect(hint.shard);
         } else if let Some(shard) = shard
             && !self.state.cluster.record_failure(shard, node, hint.leader.as_deref())

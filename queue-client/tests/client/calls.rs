@@ -389,6 +389,20 @@ async fn a_deletion_with_an_unknown_outcome_is_repeated_in_the_same_shard() {
 }
 
 #[tokio::test]
+async fn a_lost_answer_of_the_directory_does_not_stall_a_call() {
+    let node = Node::start();
+    let client = client(&[&node]);
+    let other_shard = outcome::not_applied("elsewhere", Hint { shard: Some(2), ..Hint::default() });
+    node.script("DeleteQueue", Scripted::Fail(outcome::unknown("no answer", Hint::default())));
+    node.script("DeleteQueue", Scripted::Fail(other_shard));
+
+    with_test_timeout(client.delete_queue("q")).await.expect("the redirect is followed");
+
+    let shards: Vec<_> = node.calls("DeleteQueue").iter().map(|call| call.request.shard).collect();
+    assert_eq!(shards, [0, 0, 2]);
+}
+
+#[tokio::test]
 async fn only_the_shard_of_the_request_id_resolves_an_unknown_call() {
     let node = Node::start();
     let client = client(&[&node]);

@@ -116,6 +116,9 @@ fn a_filter_of_a_guest_that_is_too_costly_for_a_message_gets_it() {
     let prefixes: Vec<_> = (0..140).map(|number| json!({"prefix": number.to_string()})).collect();
     let policy = json!({"kind": prefixes});
     Team::new(&node, &GUEST).run(&format!("subscription create a-news dear --queue b-inbox --filter-scope body --filter-policy {policy}"));
+    // The owner's filter reads the body after the guest's has run out of steps.
+    let policy = json!({"kind": ["x"]});
+    operate_line(&node, &format!("subscription create a-news own --queue a-jobs --filter-scope body --filter-policy {policy}"));
 
     for values in [1_000, 15_000] {
         operate_line(
@@ -123,5 +126,6 @@ fn a_filter_of_a_guest_that_is_too_costly_for_a_message_gets_it() {
             &format!("topic publish a-news {}", json!({"kind": vec!["x"; values]})),
         );
     }
+    wait_until("the owner gets both", || visible(&node, "a-jobs") == 2);
     wait_until("only the large one arrives", || visible(&node, "b-inbox") == 1);
 }

@@ -109,10 +109,12 @@ fn is_catching_up(status: &ShardStatus, is_early: bool) -> bool {
         return false;
     }
 
+    // While entries fill a slow link, heartbeats and the read index arrive late.
+    let expects_leader = is_early || status.health.can_serve;
     match status.health.has_caught_up {
         Some(true) => false,
-        Some(false) => is_early || !status.health.is_cut_off,
-        None => is_early,
+        Some(false) => expects_leader || !status.health.is_cut_off,
+        None => expects_leader,
     }
 }
 
