@@ -118,7 +118,12 @@ fn a_filter_of_a_guest_that_is_too_costly_for_a_message_gets_it() {
     Team::new(&node, &GUEST).run(&format!("subscription create a-news dear --queue b-inbox --filter-scope body --filter-policy {policy}"));
     // The owner's filter reads the body after the guest's has run out of steps.
     let policy = json!({"kind": ["x"]});
-    operate_line(&node, &format!("subscription create a-news own --queue a-jobs --filter-scope body --filter-policy {policy}"));
+    operate_line(
+        &node,
+        &format!(
+            "subscription create a-news own --queue a-jobs --filter-scope body --filter-policy {policy}"
+        ),
+    );
 
     for values in [1_000, 15_000] {
         operate_line(

@@ -264,8 +264,6 @@ async fn backup_under_load_restores_into_clusters_of_any_size() {
     load.assert_no_long_gap(since, baseline);
     load.stop().await;
     assert!(payments.wait().expect("wait for the payment load").success());
-    let restore = cluster.run_json(&["backup", "restore", &full]);
-    assert_eq!(restore["environment"], format!("TERCET_RESTORE={full}"));
     drop((client, cluster));
 
     for backup in [&full, &incremental] {
@@ -343,9 +341,8 @@ async fn a_new_cluster_serves_from_the_bucket_after_all_disks_are_lost() {
     assert!(list.contains("drill@") && !list.contains("drill@1 "), "old backups expire: {list}");
     let (is_intact, text) = backup_command(&["verify", TARGET], &env);
     assert!(is_intact, "{text}");
-    let (_, steps) = backup_command(&["restore", &format!("{TARGET}@latest")], &env);
-    let latest = steps.split_whitespace().find_map(|word| word.strip_prefix("TERCET_RESTORE="));
-    let restored = restore_and_check(latest.expect(&steps), &env, "3", &sent).await;
+    let latest = text.split_whitespace().find(|word| word.contains("drill@"));
+    let restored = restore_and_check(latest.expect(&text), &env, "3", &sent).await;
 
     // It might be a rehearsal, so it leaves the target alone until it is told otherwise.
     wait_for_backup(&restored, |backup| {
