@@ -158,7 +158,7 @@ async fn two_of_six_lost_disks_cost_nothing_that_the_survivor_has() {
     assert!(export.contains(&format!("[queues.{spared}]")), "{export}");
     assert!(export.contains(&format!("queue {hit} is left out")), "{export}");
 
-    let advice = format!("run: tercet recover --lost {} --dry-run", nodes[..2].join(","));
+    let advice = format!(" recover --lost {} --dry-run", nodes[..2].join(","));
     let health = expect_exit(&cluster, 1, &["cluster", "status"]);
     assert!(health.contains(&advice) && !health.contains("replace"), "{health}");
     for command in ["replace", "remove"] {

@@ -82,7 +82,8 @@ fn full_disks_on_all_nodes_make_both_servers_unavailable_but_leave_them_ready() 
 
     let reasons = [
         "unavailable",
-        "node 1: the disk is nearly full; free or add space",
+        "node 1: the disk is nearly full",
+        "Free or add space",
         "queue shard 1: sends are refused",
         "app shard 1 (ledger of set 0): sends are refused",
     ];

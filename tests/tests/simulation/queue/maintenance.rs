@@ -81,6 +81,13 @@ fn a_restarted_node_is_ready_only_when_it_has_caught_up() {
         let (_, lagging) = restart_far_behind(cluster).await;
         let committed = cluster.status().await.leader(1).expect("a leader").1.committed_index;
 
+        // The missing entries need at least 20 s on this link.
+        for second in 0..19 {
+            assert!(cluster.check_ready(lagging).await.is_err(), "ready after {second} s");
+            sleep(SECOND).await;
+        }
+
+        cluster.heal_all();
         let ready = cluster.world.wait_for(async || cluster.check_ready(lagging).await.ok());
         ready.await.expect("the node becomes ready");
 
