@@ -82,7 +82,8 @@ async fn change_members(cluster: &LoopbackCluster, change: MemberChange) {
         let node = &cluster.nodes[&leader(cluster, SHARD).await];
         let Err(error) = node.replica.change_member(SHARD, change.clone()).await else { return };
         if matches!(error, MemberError::IsLeader { .. }) {
-            node.replica.transfer_leader(SHARD, None).await.expect("leadership is transferred");
+            // This fails if the transfer of the last round has just ended.
+            let _ = node.replica.transfer_leader(SHARD, None).await;
         }
         assert!(Instant::now() < deadline, "{change:?}: {error}");
         sleep(Duration::from_millis(20)).await;
