@@ -1,4 +1,4 @@
-"""The applications that keep running: other people's workers with their default settings, and a phone."""
+"""The applications that keep running: other people's workers with the settings of our guides, and a phone."""
 
 import itertools
 import json
