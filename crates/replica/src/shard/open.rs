@@ -20,13 +20,15 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use super::handle::{RaftGroup, ShardInner};
 use super::health::{self, HealthState};
 use super::leadership::Leadership;
+use super::membership::MemberError;
 use super::outbox_relay::{OutboxBackoffs, OutboxSink};
 use super::proposer::Proposer;
 use super::repair::PeerLogReader;
 use super::rpc_handler::RpcHandler;
 use super::write_pause::InFlightSlots;
 use super::{
-    fast_failover, feature_level, halt, heartbeat, maintenance, outbox_relay, removal, repair,
+    fast_failover, feature_level, halt, heartbeat, maintenance, outbox_relay, recovery, removal,
+    repair,
 };
 use crate::clock::MachineClock;
 use crate::cluster_clock::ClusterClock;
@@ -143,7 +145,9 @@ impl ShardSetup {
         self.router.add(self.id, Arc::new(RpcHandler::new(shard.clone())));
         let mut tasks = vec![tercet_runtime::spawn(proposer.run(shard.0.closed.subscribe()))];
         tasks.extend(self.spawn_tasks(&shard));
-        if is_blank {
+        // A replica that was deleted keeps its vote, and must not begin the shard again.
+        let has_only_voted = last_index.is_none() && log_state.cleared.is_none();
+        if is_blank || (has_only_voted && self.outbox_sink.is_placed(self.id)) {
             tasks.push(tercet_runtime::spawn(self.bootstrap(shard.clone())));
         }
         *shard.0.tasks.lock() = tasks;
@@ -290,7 +294,14 @@ impl ShardSetup {
                 tracing::warn!(shard = self.id.0, %reason, "cannot initialize the shard");
                 return;
             }
-            match shard.0.raft.initialize(members).await {
+
+            let initialized = if is_overdue && shard.0.log.state().vote.is_some() {
+                recovery::initialize_after_vote(&shard, members).await
+            } else {
+                let initialized = shard.0.raft.initialize(members).await;
+                initialized.map_err(|error| MemberError::Unknown(error.to_string()))
+            };
+            match initialized {
                 Ok(()) => return,
                 Err(error) => {
                     tracing::warn!(shard = self.id.0, %error, "cannot initialize the shard yet");

@@ -20,7 +20,7 @@ use tercet_machine::{Command, EntryWriter, Machine, RequestId, SystemCommand, Ti
 
 use super::handle::RaftGroup;
 use super::membership::MemberError;
-use crate::raft_types::{Entry, LogId, Payload, Vote};
+use crate::raft_types::{Config, Entry, LogId, Payload, Vote};
 
 /// No node has this id.
 const NO_NODE: u64 = 0;
@@ -82,6 +82,40 @@ pub(super) async fn recover<M: Machine>(
         leader_commit: Some(log_id(first_index + 1)),
     };
     tracing::warn!(shard = shard.0.id.0, ?last, gone = ?plan.gone, "recovering the shard from this replica");
+    append(shard, request).await
+}
+
+/// Gives an empty replica its first membership, although it has voted for a candidate that has died since.
+/// openraft initializes only a replica that has never voted.
+///
+/// The entry is not committed, and has term 0. So the entries of any real leader replace it.
+pub(super) async fn initialize_after_vote<M: Machine>(
+    shard: &RaftGroup<M>,
+    members: BTreeMap<u64, BasicNode>,
+) -> Result<(), MemberError> {
+    let term = shard.0.raft.metrics().borrow_watched().current_term;
+    let mut request = AppendEntriesRequest {
+        vote: Vote::new_committed(term.saturating_add(1), NO_NODE),
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+
+    // From here on, an earlier leader appends nothing, and a later one makes the second request fail.
+    append(shard, request.clone()).await?;
+    if shard.0.log.state().last.is_some() {
+        return Ok(());
+    }
+
+    let log_id = LogId::new(LeaderId { term: 0, node_id: shard.0.node }, 0);
+    request.entries.push(Entry { log_id, payload: EntryPayload::Membership(members.into()) });
+    append(shard, request).await
+}
+
+async fn append<M: Machine>(
+    shard: &RaftGroup<M>,
+    request: AppendEntriesRequest<Config>,
+) -> Result<(), MemberError> {
     let mut results = shard.0.raft.stream_append(futures::stream::iter([request]).boxed()).boxed();
     match results.next().await {
         Some(Ok(Ok(_))) => Ok(()),

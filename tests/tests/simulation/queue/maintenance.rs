@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::json;
-use tercet_proto::admin::v1::{DrainRequest, TransferLeaderRequest};
+use tercet_proto::admin::v1::{AddShardRequest, DrainRequest, TransferLeaderRequest};
 use tercet_proto::queue::v1::{ListQueuesRequest, ListTopicsRequest};
 use tercet_replica::simulation::DiskFault;
 use tokio::time::{sleep, timeout};
@@ -87,7 +87,6 @@ fn a_restarted_node_is_ready_only_when_it_has_caught_up() {
             sleep(SECOND).await;
         }
 
-        cluster.heal_all();
         let ready = cluster.world.wait_for(async || cluster.check_ready(lagging).await.ok());
         ready.await.expect("the node becomes ready");
 
@@ -128,6 +127,30 @@ fn a_drained_node_leads_until_another_one_can() {
 
         send(shorter, QUEUE, 1).await.expect("two nodes serve");
         assert_eq!(voters(cluster, 1).await[0], shorter);
+    });
+}
+
+#[test]
+fn a_new_shard_starts_although_its_first_leader_dies_in_its_election() {
+    run(3, 1, async |cluster| {
+        // The votes are stored only after the candidate has died.
+        for node in [1, 2] {
+            cluster.inject(Fault::Disk { node, fault: DiskFault::Slow(SECOND / 5) });
+        }
+        let nodes = ["3", "1", "2"].map(str::to_owned).into();
+        cluster.call(1, &AddShardRequest { shard: 2, nodes }).await.expect("a new shard");
+        while cluster.status().await.replicas(2).all(|(_, replica)| replica.term == 0) {
+            sleep(SECOND / 100).await;
+        }
+        sleep(SECOND / 20).await;
+
+        cluster.heal_all();
+        cluster.inject(Fault::Down { nodes: vec![3], stop: Stop::PowerFailure });
+        sleep(20 * SECOND).await;
+        assert!(cluster.status().await.leader(2).is_some(), "two nodes elect no leader");
+
+        cluster.heal_all();
+        cluster.wait_until_healthy().await.expect("the first leader joins");
     });
 }
 
