@@ -176,8 +176,9 @@ fn back_up_alone(cluster: &LocalCluster, kind: &str, args: &[&str]) -> Result<Va
     let mut command = Command::new(binary("tercet"));
     command.args(["backup", "create", "-o", "json", "--server", address]).args(args);
     let output = command.output().expect("run tercet");
-    let header = serde_json::from_slice(&output.stdout).ok();
-    header.filter(|_| output.status.success()).ok_or_else(|| output_text(&output))
+    let header: Value = serde_json::from_slice(&output.stdout).map_err(|_| output_text(&output))?;
+    assert_eq!(output.status.success(), header["lacks"] == json!([]), "{}", output_text(&output));
+    Ok(header)
 }
 
 #[cfg(feature = "slow")]
@@ -314,7 +315,9 @@ fn a_backup_says_which_shard_it_lacks_and_restores_its_earlier_copy() {
     for node in voters(1).iter().filter(|node| !voters(0).contains(node)).rev().take(2) {
         cluster.run_ok(&["dev", "kill", node.as_str().expect("a name"), "--signal", "9"]);
     }
-    let partial = cluster.run_json(&["backup", "create", target]);
+    let partial = cluster.run(&["backup", "create", target, "-o", "json"]);
+    assert_eq!(partial.status.code(), Some(1), "{}", output_text(&partial));
+    let partial: Value = serde_json::from_slice(&partial.stdout).expect("its header");
     assert_eq!(partial["lacks"], json!(["queue shard 2"]), "{directory}");
     assert!(cluster.run_ok(&["backup", "list", target]).contains("queue shard 2"));
 

@@ -45,6 +45,7 @@ pub(crate) struct BackupArgs {
 #[derive(Debug, Subcommand)]
 enum BackupCommand {
     /// Take a backup now, to S3 or to a directory. It stores only what the previous one there lacks.
+    /// Exits with 1 if a shard was left out.
     #[command(after_help = "Examples:
   tercet backup create s3://backups/tercet --backup-key cluster.key
   tercet backup create /backup --server 10.0.0.1:7101 --server 10.0.0.1:8101")]
@@ -110,7 +111,7 @@ pub(crate) async fn run(
             let choices = CreateOptions { is_full: full, takes_over: false };
             let take_over = take_over.then_some(confirmation);
             tokio::select! {
-                created = Box::pin(create(options, &target, &keys, choices, take_over, keep)) => created?,
+                created = Box::pin(create(options, &target, &keys, choices, take_over, keep)) => return created,
                 interrupted = interruption() => return Err(interrupted),
             }
         }
@@ -130,6 +131,7 @@ pub(crate) async fn run(
     Ok(true)
 }
 
+/// Returns whether all shards were copied.
 async fn create(
     options: &CommonOptions,
     location: &Location,
@@ -137,7 +139,7 @@ async fn create(
     choices: CreateOptions,
     take_over: Option<Confirmation>,
     keep: Option<Duration>,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     let file = options.cluster.nodes().await?;
     let nodes = file.nodes().map(|(kind, entry)| NodeAddress {
         kind,
@@ -157,9 +159,9 @@ async fn create(
             .with_duration("pause_ms", units::millis(created.pause)),
     );
     for reason in &created.reasons {
-        note(&format!("warning: the backup lacks {reason}"));
+        note(&format!("error: the backup was stored, but lacks {reason}"));
     }
-    if header.app_shards == 0 {
+    if header.app_shards == 0 && file.app.is_empty() {
         note("this backup has queue nodes only; to include app nodes, name one with --server");
     }
     match keep {
@@ -172,7 +174,7 @@ async fn create(
         }
         None => {}
     }
-    Ok(())
+    Ok(created.reasons.is_empty())
 }
 
 /// Asks for the confirmation only if the target is not this cluster's.
