@@ -1,6 +1,7 @@
 //! `tercet cluster release`: ends the hold of a cluster that was restored from a backup.
 
 use tercet_proto::admin::v1::ReleaseShardRequest;
+use tercet_proto::outcome::{Outcome, outcome_of};
 use tercet_proto::rpc;
 use tokio::time::{Instant, sleep};
 
@@ -104,10 +105,24 @@ async fn held_shards_of(nodes: &[NodeEntry]) -> Result<Vec<HeldShard>, String> {
     Ok(held)
 }
 
+/// A repetition changes nothing, so the call is repeated while the new cluster still elects its leaders.
 async fn call((shard, address): &HeldShard, dry_run: bool) -> Result<Vec<String>, Error> {
     let request = ReleaseShardRequest { shard: *shard, dry_run };
-    let reply = rpc::call(&connection::authorized(address)?, &request).await;
-    reply.map(|reply| reply.waiting).map_err(|status| {
-        Error::Other(format!("shard {shard}: {}; repeat the command", status.message()))
-    })
+    let node = connection::authorized(address)?;
+    let until = Instant::now() + CHANGE_TIMEOUT;
+    loop {
+        let status = match rpc::call(&node, &request).await {
+            Ok(reply) => return Ok(reply.waiting),
+            Err(status) => status,
+        };
+
+        let reason = format!("shard {shard}: {}", status.message());
+        if matches!(outcome_of(&status), Outcome::Refused { .. }) {
+            return Err(Error::Other(reason));
+        }
+        if Instant::now() > until {
+            return Err(Error::Other(format!("{reason}; repeat the command")));
+        }
+        sleep(STATUS_POLL_INTERVAL).await;
+    }
 }
