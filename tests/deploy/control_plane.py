@@ -88,8 +88,11 @@ def run_isolated(test, arguments, programs, packages):
     path = os.pathsep.join([programs, *(f"{folder}/bin" for folder in folders), os.environ["PATH"]])
     with tempfile.TemporaryDirectory(prefix="tercet-kubernetes-") as work:
         environment = {"PATH": path, "HOME": work, WORK_VARIABLE: work}
-        code = subprocess.run([*unshare, sys.executable, os.path.abspath(sys.argv[0]), *arguments], env=environment).returncode
-        for log in sorted(pathlib.Path(work).glob("*.log")) if code else []:
+        command = [*unshare, sys.executable, os.path.abspath(sys.argv[0]), *arguments]
+        done = subprocess.run(command, env=environment, stderr=subprocess.PIPE, text=True)
+        for log in sorted(pathlib.Path(work).glob("*.log")) if done.returncode else []:
             lines = [line[:250] for line in log.read_text(errors="replace").splitlines()[-8:]]
             print(f"--- {log.name}", *lines, sep="\n", file=sys.stderr)
-        return code
+        # The failure comes last, where one looks first.
+        print(done.stderr, end="", file=sys.stderr)
+        return done.returncode

@@ -98,7 +98,7 @@ class Kubelet:
                     self.pods[uid] = Pod(self, pod, f"127.0.1.{len(self.pods) + 1}")
                     self.write_hosts()
                     in_background(self.pods[uid].live)
-            time.sleep(0.3)
+            time.sleep(0.6)
 
     def write_hosts(self):
         for pod in self.pods.values():
@@ -201,6 +201,8 @@ class Pod:
         """Returns False while the secret of a variable is missing."""
         api = urllib.parse.urlsplit(self.kubelet.api.server)
         self.environment = {"PATH": os.environ["PATH"], "KUBERNETES_SERVICE_HOST": api.hostname, "KUBERNETES_SERVICE_PORT": str(api.port)}
+        # All pods share a few cores, also with other tests.
+        self.environment["TERCET_TIMER_SCALE"] = "3"
         for variable in self.container["env"]:
             source = variable.get("valueFrom", {})
             if reference := source.get("secretKeyRef"):
@@ -264,7 +266,7 @@ class Pod:
             elif self.is_ready != self.probe("readiness"):
                 self.is_ready = not self.is_ready
                 self.report()
-            time.sleep(0.5)
+            time.sleep(1 if self.is_ready else 0.5)
         if self.process and not self.is_stopped:
             assert "lifecycle" not in self.container or self.start_hook().wait() == 0, f"the preStop hook of {self.name} has failed"
             self.process.terminate()

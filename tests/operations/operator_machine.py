@@ -101,9 +101,6 @@ def install(package):
 
     follow("operate/install", "Write the bundles")
     shell("cp -a prod first-day")
-    # All hosts share a few cores, also with other tests.
-    for server in ("queue", "app"):
-        set_setting(server, "timer-scale", 3)
     follow("operate/install", "Install the hosts")
     follow("operate/install", "Send the first message")
 

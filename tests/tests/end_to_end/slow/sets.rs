@@ -31,12 +31,16 @@ const PAY_PASSWORD: &str = "135790";
 const BAD_TOKEN: u16 = 20_004;
 const SET_UNKNOWN: u16 = 20_010;
 
+/// Seven nodes or more share a few cores, also with other tests.
+const SETTINGS: [(&str, &str); 2] =
+    [("TERCET_RESEND_AFTER_MS", "2000"), ("TERCET_TIMER_SCALE", "2")];
+
 /// Starts the app with this many sets, beside this many queue nodes.
 fn start(sets: &str, queue_nodes: &str) -> LocalCluster {
     let cluster = LocalCluster::empty();
     let up = ["dev", "up", "--app", "--app-nodes", "6", "--zones", "3"];
     let up = [&up[..], &["--sets", sets, "--nodes", queue_nodes]].concat();
-    cluster.run_ok_with_env(&up, &[("TERCET_RESEND_AFTER_MS", "2000")]);
+    cluster.run_ok_with_env(&up, &SETTINGS);
     cluster.wait_until_healthy();
     cluster
 }
@@ -603,7 +607,7 @@ async fn a_backup_of_many_sets_under_load_restores_into_fewer_nodes() {
     drop(cluster);
 
     let cluster = LocalCluster::empty();
-    let env = [("TERCET_RESTORE", backup), ("TERCET_RESEND_AFTER_MS", "2000")];
+    let env = [&SETTINGS[..], &[("TERCET_RESTORE", backup)]].concat();
     cluster.run_ok_with_env(&["dev", "up", "--app", "--nodes", "1", "--app-nodes", "4"], &env);
     cluster.run_ok(&["cluster", "release", "--yes"]);
     let any = Phone::at(addresses(&cluster, "http", &[]));
