@@ -328,6 +328,38 @@ fn a_rolling_restart_behind_the_documented_haproxy_ends_no_celery_worker() {
 
 #[cfg(feature = "slow")]
 #[test]
+fn the_documented_haproxy_lets_a_stopping_node_finish_its_calls() {
+    if !Path::new(HAPROXY).exists() {
+        return report_skip("HAProxy is missing; run: apt-get install haproxy");
+    }
+    let cluster = LocalCluster::empty();
+    cluster.run_ok_with_env(&["dev", "up"], &[("TERCET_SHUTDOWN_DELAY_MS", "3000")]);
+    cluster.run_ok(&["queue", "create", "empty"]);
+    let (_haproxy, address) = start_documented_haproxy(&cluster);
+
+    // Each node gets one poll. HAProxy repeats none, because they use the query protocol.
+    let mut curl = Command::new("curl");
+    curl.args([
+        "-fsS",
+        "--noproxy",
+        "*",
+        "--aws-sigv4",
+        "aws:amz:us-east-1:sqs",
+        "--user",
+        "AKIDlocal:local",
+    ]);
+    curl.args(["--data", "Action=ReceiveMessage&WaitTimeSeconds=6"]);
+    curl.arg(format!("http://{address}/000000000000/empty"));
+    let polls: [Child; 3] = std::array::from_fn(|_| curl.spawn().expect("start curl"));
+    cluster.run_ok(&["dev", "kill", "1", "--signal", "TERM"]);
+
+    for mut poll in polls {
+        assert!(poll.wait().expect("curl ends").success(), "a poll was cut off");
+    }
+}
+
+#[cfg(feature = "slow")]
+#[test]
 fn celery_keeps_working_while_a_producer_uses_up_the_rate_of_its_key() {
     let node = SingleNode::with_local_key(&["--key-rate", "10"]).wait_until_ready();
     let folder = tercet_tests::local::temp_dir();

@@ -1,4 +1,5 @@
-//! A load balancer that behaves as the HAProxy of `docs/operate/load-balancer.md` does.
+//! A load balancer that behaves as the HAProxy of `docs/operate/load-balancer.md` does. It is harsher in one point: it also
+//! cuts off the calls of a node that is stopping.
 
 use std::cell::Cell;
 use std::time::Duration;
