@@ -323,6 +323,9 @@ impl ClusterView {
             queues.truncate(FULLEST_QUEUES);
         }
         parts.push(output.table(&queues));
+        if self.health.is_unavailable && !queues.is_empty() {
+            parts.push("The counts in a shard that does not serve may be out of date.".to_owned());
+        }
         if queues.len() < self.queues.len() {
             parts.push(format!(
                 "These are the fullest of {} queues; -o wide shows all.",
@@ -599,6 +602,16 @@ pub(crate) mod tests {
         assert_eq!(["behind", "disk_free_bytes"].map(|field| nodes[2].text(field)), ["-", "-"]);
         assert_eq!(now.queue_records(Some(&before))[0].json()["in_per_s"], 20);
         assert_eq!(now.queue_records(None)[0].json()["in_per_s"], Value::Null);
+    }
+
+    #[test]
+    fn counts_without_a_majority_are_called_out_of_date() {
+        let serving = cluster(100, 50);
+        assert!(!serving.text(Output::Wide, None).contains("out of date"));
+
+        let queues = serving.queues.into_values().collect();
+        let leaderless = ClusterView::new(vec![view("2", Role::Follower, 90)], Vec::new(), queues);
+        assert!(leaderless.text(Output::Wide, None).contains("out of date"));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use tercet_client::{Client, ClientConfig, NewMessage};
 use tercet_tests::local::{output_text, temp_dir};
 
 use crate::dev_server::DevServer;
@@ -354,6 +355,23 @@ fn all_messages_of_a_tenant_are_moved_or_deleted_by_one_command() {
     }
     assert_eq!(["work", "parked", "work.fifo"].map(visible), [300, 300, 600]);
     assert_eq!(operator.json("queue inspect work")["tenants"][0]["tenant"], "quiet");
+}
+
+#[tokio::test]
+async fn a_message_group_of_grpc_is_found_and_deleted_in_a_standard_queue() {
+    let operator = Operator::start(&["work"]);
+    let client =
+        Client::new(ClientConfig::new([operator.0.banner_field("grpc")])).expect("a client");
+    let messages = ["gone", "stays"].map(|group| NewMessage {
+        body: "job".into(),
+        group: group.to_owned(),
+        ..NewMessage::default()
+    });
+    client.send("work", messages.into()).await.expect("a send");
+
+    assert_eq!(operator.run("message search work --group gone").0, Some(0));
+    assert_eq!(operator.json("message delete work --group gone --yes")["deleted"], 1);
+    assert_eq!(operator.json("queue describe work")["visible"], 1);
 }
 
 #[test]

@@ -54,6 +54,7 @@ pub(crate) struct SearchOptions {
     #[arg(long, value_name = "TEXT")]
     body: Option<String>,
     /// Only messages with this MessageGroupId: the message group in a FIFO queue, the tenant in a standard queue.
+    /// If no such message matches, those of this message group of gRPC.
     #[arg(long)]
     group: Option<String>,
     /// Only dead letters of this queue.
@@ -89,7 +90,7 @@ pub(super) async fn run(
 
     let (group, tenant) =
         crate::names::group_or_tenant(&options.queue, options.group.unwrap_or_default());
-    let filter = MessageFilter {
+    let mut filter = MessageFilter {
         attributes: options.attributes.into_iter().collect(),
         body_contains: options.body.unwrap_or_default().into(),
         group,
@@ -103,6 +104,11 @@ pub(super) async fn run(
         if options.states.is_empty() { StateOption::value_variants() } else { &options.states };
     let count = if options.count == 0 { usize::MAX } else { options.count };
     let mut found = search(client, &options.queue, states, &filter, count).await?;
+    if found.is_empty() && !filter.tenant.is_empty() {
+        filter.group = std::mem::take(&mut filter.tenant);
+        found = search(client, &options.queue, states, &filter, count).await?;
+    }
+
     let has_more = found.len() > count;
     found.truncate(count);
     if options.ids {
