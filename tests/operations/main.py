@@ -33,6 +33,7 @@ class Pager:
     def __init__(self):
         self.url = f"http://{Path(os.environ['HOSTS'], 'monitor.address').read_text().strip()}:9090/api/v1"
         self.firing = []
+        self.pending_or_firing = []
         # Since the beginning of the event, by their summaries.
         self.pages = {}
         in_background(self.listen)
@@ -41,7 +42,8 @@ class Pager:
         while True:
             with contextlib.suppress(OSError):
                 alerts = json.load(urlopen(f"{self.url}/alerts"))["data"]["alerts"]
-                self.firing = [it for it in alerts if it["state"] == "firing" and it["labels"]["severity"] == "critical"]
+                self.pending_or_firing = [it for it in alerts if it["labels"]["severity"] == "critical"]
+                self.firing = [it for it in self.pending_or_firing if it["state"] == "firing"]
                 self.pages = self.pages | {it["annotations"]["summary"]: it for it in self.firing}
             time.sleep(1)
 
@@ -86,7 +88,8 @@ class Year:
         return "+".join(it.__name__ for it in self.random.choice(kinds))
 
     def live_through(self, names):
-        wait_until("the alerts end", lambda: not self.pager.firing, timeout_s=300)
+        # An alert on a rate can fire up to a minute after an accident, and belongs to that accident.
+        wait_until("the alerts end", lambda: not self.pager.pending_or_firing, timeout_s=300)
         self.pager.pages = {}
         for application in self.applications:
             application.errors.clear()
