@@ -570,6 +570,8 @@ fn to_json(request: &impl Serialize) -> Result<String, SqsCallError> {
 }
 
 fn parse_json<R: DeserializeOwned>(body: &[u8]) -> Result<R, SqsCallError> {
+    // A result without fields may have no body, as at ElasticMQ.
+    let body = if body.is_empty() { b"{}" } else { body };
     serde_json::from_slice(body).map_err(|error| SqsCallError::Unknown(error.to_string()))
 }
 

@@ -35,9 +35,9 @@ struct Goal {
     bound: Bound,
 }
 
-/// The last three bounds come from the run of 27 December 2026, in which RabbitMQ sent 15,998
+/// The bounds that are fractions come from the run of 27 December 2026, in which RabbitMQ sent 15,998
 /// messages per second, and sent and received 7,529.
-const GOALS: [Goal; 10] = [
+const GOALS: [Goal; 13] = [
     Goal {
         text: "SQS, single calls: servers' CPU per message ÷ RabbitMQ's",
         phase: (System::TercetSqs, Point::InFlight1024, END_TO_END),
@@ -97,6 +97,24 @@ const GOALS: [Goal; 10] = [
         phase: (System::Tercet, Point::InFlight1024, END_TO_END),
         base: RABBIT_END_TO_END,
         bound: Bound::MinRate(47_130.0 / 7529.0),
+    },
+    Goal {
+        text: "gRPC, send and receive in batches: rate ÷ Kafka's with fsync",
+        phase: (System::Tercet, Point::Batch128, END_TO_END),
+        base: (System::KafkaFsync, Point::Batch128, END_TO_END),
+        bound: Bound::MinRate(2.0),
+    },
+    Goal {
+        text: "gRPC, a backlog in batches: rate ÷ Kafka's with fsync",
+        phase: (System::Tercet, Point::Batch128, BACKLOG),
+        base: (System::KafkaFsync, Point::Batch128, BACKLOG),
+        bound: Bound::MinRate(1.0),
+    },
+    Goal {
+        text: "gRPC, 64 senders that each wait: rate ÷ Kafka's with fsync",
+        phase: (System::Tercet, Point::InFlight64, END_TO_END),
+        base: (System::KafkaFsync, Point::InFlight64, END_TO_END),
+        bound: Bound::MinRate(3.4),
     },
 ];
 

@@ -1,4 +1,4 @@
-//! Compares Tercet with RabbitMQ's quorum queues and NATS JetStream, and `tercet dev` with other
+//! Compares Tercet with Kafka, RocketMQ, RabbitMQ and NATS, and `tercet dev` with other
 //! test servers of SQS: the same load from the same program, one system after the other.
 //!
 //! ```text
@@ -11,15 +11,18 @@
 //! other programs on the machine.
 
 mod connection;
+mod driver;
 mod error;
 mod fan_out;
 mod goals;
+mod kafka;
 mod nats;
 mod plot;
 mod points;
 mod processes;
 mod rabbit;
 mod results;
+mod rocketmq;
 mod servers;
 mod table;
 mod tercet;
@@ -45,7 +48,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// The largest body of SQS.
 const MAX_BODY_BYTES: u32 = 1_048_576;
 
-/// Measures Tercet, RabbitMQ, NATS and test servers of SQS with the same load.
+/// Measures Tercet, Kafka, RocketMQ, RabbitMQ, NATS and test servers of SQS with the same load.
 #[derive(Clone, Debug, Parser)]
 #[command(
     name = "peers",
@@ -71,6 +74,9 @@ struct Args {
     /// Directory with a folder for each installed test server, such as `moto`.
     #[arg(long, default_value = "./test-servers")]
     test_servers: PathBuf,
+    /// Directory with the folders `kafka` and `rocketmq`, which have the jars and the compiled drivers.
+    #[arg(long, default_value = "./jars")]
+    jars: PathBuf,
     /// Systems to measure [default: all].
     #[arg(long, value_enum, value_delimiter = ',')]
     systems: Vec<System>,
@@ -80,6 +86,9 @@ struct Args {
     /// Duration of each phase. Units: seconds.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3600))]
     secs: u64,
+    /// Duration of the load that a system on Java gets before it is measured. Units: seconds.
+    #[arg(long, default_value_t = 120, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    warm_up_secs: u64,
     /// How often each point is measured.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     repeats: u32,

@@ -75,9 +75,9 @@ const TEST_SERVER_GRACE: Duration = Duration::from_secs(45);
 /// What a cluster may take at a point, beyond `MAX_PHASES` times the duration of a phase.
 const CLUSTER_GRACE: Duration = Duration::from_secs(180);
 const MAX_PHASES: u32 = 10;
-/// Time before and after a fault. The slowest system elects a leader within nine seconds.
+/// Time before and after a fault. The slowest system elects a leader in about twelve seconds.
 const BEFORE_FAULT: Duration = Duration::from_secs(4);
-const AFTER_FAULT: Duration = Duration::from_secs(15);
+const AFTER_FAULT: Duration = Duration::from_secs(30);
 /// The wait before idle servers are measured, so that their startup work is not counted.
 const BEFORE_IDLE: Duration = Duration::from_secs(5);
 /// The kernel counts processor time in steps of 10 ms, so an idle server is watched for longer.
@@ -113,6 +113,8 @@ impl Point {
 
         match self {
             Self::Start => false,
+            // These are set up for small messages, and for one start.
+            Self::LargeBodies | Self::Backlog if system.has_driver() => false,
             // A call of SQS has at most ten messages.
             Self::Batch128 => !system.is_sqs(),
             Self::Fifo10 | Self::Sns => system.is_sqs(),
@@ -138,6 +140,15 @@ impl Point {
         }
     }
 
+    /// How long a system runs under load before it is measured, so that its JIT compiler has finished.
+    fn warm_up(self, system: System, arguments: &Args) -> Duration {
+        if system.runs_on_java() && self != Self::Idle {
+            Duration::from_secs(arguments.warm_up_secs)
+        } else {
+            Duration::ZERO
+        }
+    }
+
     fn shape(self, system: System, size: u32) -> QueueLoadShape {
         let (clients, window, batch) = match self {
             Self::Start | Self::Idle | Self::InFlight1 | Self::Sns => (1, 1, 1),
@@ -154,6 +165,9 @@ impl Point {
             // Such a consumer has one call in flight, and makes two of a message's three calls.
             consumers: if system.has_unary_calls() {
                 (2 * clients * window).div_ceil(3)
+            } else if system == System::Rocketmq {
+                // A POP takes at most 32 messages.
+                4 * clients
             } else {
                 clients
             },
@@ -174,6 +188,7 @@ pub(crate) async fn measure(
     let started = Instant::now();
     servers.start().await?;
     let limit = point.time_limit(servers.system(), Duration::from_secs(arguments.secs));
+    let limit = limit.saturating_add(point.warm_up(servers.system(), arguments));
     let phases = async {
         servers.create_queue(point).await?;
         if point == Point::Start {
@@ -217,6 +232,10 @@ async fn connect_and_measure(
                 |servers: &_, at| PeerClient::<NatsConnection>::connect_all(servers, clients, at);
             measure_with(point, servers, arguments, connect, report).await
         }
+        SystemKind::Kafka | SystemKind::RocketMq => {
+            let connect = |servers: &Servers, _| Ok(vec![servers.driver().client()]);
+            measure_with(point, servers, arguments, connect, report).await
+        }
         SystemKind::Tercet if servers.system() == System::TercetStubs => {
             let connect = |servers: &Servers, _| Ok(vec![servers.tercet().stub_queue(senders)?]);
             measure_with(point, servers, arguments, connect, report).await
@@ -246,6 +265,11 @@ async fn measure_with<C: QueueClient>(
     let shape = point.shape(servers.system(), arguments.size);
     let placement = if point.is_fault() { Placement::Spread } else { servers.placement().await? };
     let mut load = QueueLoad::new(connect(servers, placement)?, shape, servers.pids().to_vec());
+    let warm_up = point.warm_up(servers.system(), arguments);
+    if !warm_up.is_zero() {
+        load.end_to_end(sleep(warm_up), MAX_IDLE).await;
+    }
+
     // The `async` block delays the start of the timer until it is first polled, which is after the
     // warm-up.
     let timer = || async { sleep(Duration::from_secs(arguments.secs)).await };
@@ -323,7 +347,7 @@ async fn measure_with<C: QueueClient>(
             report(load.send("send during the fault", fault).await);
             let event = PhaseResult::event("longest time without a confirmed send");
             report(PhaseResult { secs: longest_gap.as_secs_f64(), ..event });
-            let survivor = (leader + 1) % servers.pids().len();
+            let survivor = (leader + 1) % servers.addresses().len();
             load.reconnect(connect(servers, Placement::At(survivor))?, Vec::new());
             report(load.drain("receive after the fault").await);
         }

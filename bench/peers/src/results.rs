@@ -85,9 +85,15 @@ impl Measurement {
 impl Series {
     /// The middle value; of an even number of values, the greater one of the two in the middle.
     pub(crate) fn median(&self, figure: Figure) -> Option<f64> {
+        let values = self.sorted(figure);
+        values.get(values.len() / 2).copied()
+    }
+
+    /// The values of the repeats that have this figure, the lowest first.
+    pub(crate) fn sorted(&self, figure: Figure) -> Vec<f64> {
         let mut values: Vec<f64> = self.repeats.iter().filter_map(figure).collect();
         values.sort_by(f64::total_cmp);
-        values.get(values.len() / 2).copied()
+        values
     }
 
     /// The errors of all repeats.

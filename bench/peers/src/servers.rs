@@ -9,9 +9,12 @@ use rustix::process::{Signal, kill_process};
 use tercet_load::sqs_queue::SqsQueue;
 use tokio::time::sleep;
 
+use crate::driver::Driver;
 use crate::error::Error;
+use crate::kafka::KafkaServers;
 use crate::points::Point;
 use crate::processes::{POLL_INTERVAL, Processes, READY_TIMEOUT, to_pid};
+use crate::rocketmq::RocketMqServers;
 use crate::tercet::TercetServers;
 use crate::test_servers::{self, TestServer};
 use crate::{Args, name, nats, rabbit};
@@ -21,8 +24,8 @@ pub(crate) const QUEUE: &str = "bench";
 /// Servers of each cluster; each has a copy of every message.
 pub(crate) const SERVERS: usize = 3;
 
-/// Enough consecutive ports for the servers of any system.
-const RESERVED_PORTS: u16 = 10;
+/// Enough consecutive ports for the servers of any system. The last is that of its driver.
+const RESERVED_PORTS: u16 = 16;
 
 /// A system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -34,6 +37,12 @@ pub(crate) enum System {
     /// NATS JetStream with its default: it syncs every two minutes, so a power failure loses
     /// messages.
     NatsDefault,
+    /// A share group of Kafka, which syncs before each reply.
+    KafkaFsync,
+    /// A share group of Kafka with its default: no reply waits for a sync.
+    KafkaDefault,
+    /// RocketMQ with POP consumers. Only its master syncs before a reply.
+    Rocketmq,
     /// Tercet's gRPC API, with the Rust client.
     Tercet,
     /// Tercet's gRPC API, with unary calls of a generated stub at the public addresses.
@@ -52,12 +61,16 @@ pub(crate) enum System {
     Ministack,
     /// The test server fauxqs.
     Fauxqs,
+    /// The test server ElasticMQ.
+    Elasticmq,
 }
 
 /// Systems of the same kind are started and called in the same way.
 pub(crate) enum SystemKind {
     Rabbit,
     Nats,
+    Kafka,
+    RocketMq,
     Tercet,
     TestServer(&'static TestServer),
 }
@@ -76,6 +89,7 @@ pub(crate) struct Servers {
     system: System,
     nats: PathBuf,
     rabbit: PathBuf,
+    jars: PathBuf,
     tercet: TercetServers,
     /// The directory of a test server's program.
     test_server_bin: PathBuf,
@@ -96,6 +110,9 @@ impl System {
             Self::Rabbit => "RabbitMQ",
             Self::NatsAlways => "NATS, sync always",
             Self::NatsDefault => "NATS, default",
+            Self::KafkaFsync => "Kafka, fsync",
+            Self::KafkaDefault => "Kafka, default",
+            Self::Rocketmq => "RocketMQ",
             Self::Tercet => "Tercet, gRPC",
             Self::TercetStubs => "Tercet, gRPC stubs",
             Self::TercetSqs => "Tercet, SQS",
@@ -105,6 +122,7 @@ impl System {
             Self::Localstack => "LocalStack",
             Self::Ministack => "MiniStack",
             Self::Fauxqs => "fauxqs",
+            Self::Elasticmq => "ElasticMQ",
         }
     }
 
@@ -112,6 +130,8 @@ impl System {
         match self {
             Self::Rabbit => SystemKind::Rabbit,
             Self::NatsAlways | Self::NatsDefault => SystemKind::Nats,
+            Self::KafkaFsync | Self::KafkaDefault => SystemKind::Kafka,
+            Self::Rocketmq => SystemKind::RocketMq,
             Self::Tercet | Self::TercetStubs | Self::TercetSqs | Self::TercetSqsTls => {
                 SystemKind::Tercet
             }
@@ -120,11 +140,21 @@ impl System {
             Self::Localstack => SystemKind::TestServer(&test_servers::LOCALSTACK),
             Self::Ministack => SystemKind::TestServer(&test_servers::MINISTACK),
             Self::Fauxqs => SystemKind::TestServer(&test_servers::FAUXQS),
+            Self::Elasticmq => SystemKind::TestServer(&test_servers::ELASTICMQ),
         }
     }
 
     pub(crate) const fn is_test_server(self) -> bool {
         matches!(self.kind(), SystemKind::TestServer(_))
+    }
+
+    /// Whether its client runs in a process of its own. See [`crate::driver`].
+    pub(crate) const fn has_driver(self) -> bool {
+        matches!(self.kind(), SystemKind::Kafka | SystemKind::RocketMq)
+    }
+
+    pub(crate) const fn runs_on_java(self) -> bool {
+        self.has_driver() || matches!(self, Self::Elasticmq)
     }
 
     pub(crate) const fn is_sqs(self) -> bool {
@@ -152,6 +182,7 @@ impl Servers {
             tercet: TercetServers::new(&arguments.binaries, &folder, system),
             nats: arguments.nats.clone(),
             rabbit: arguments.rabbit.clone(),
+            jars: arguments.jars.clone(),
             test_server_bin,
             test_queue_url: String::new(),
             folder,
@@ -168,6 +199,11 @@ impl Servers {
 
     pub(crate) const fn tercet(&self) -> &TercetServers {
         &self.tercet
+    }
+
+    /// The driver of servers that have been started.
+    pub(crate) const fn driver(&self) -> Driver {
+        Driver { port: self.port.expect("the servers have ports") + RESERVED_PORTS - 1 }
     }
 
     /// Process ids, in the order of the addresses.
@@ -188,6 +224,8 @@ impl Servers {
             Some(port) => port,
             None => crate::processes::free_ports(RESERVED_PORTS)?,
         };
+        self.port = Some(port);
+
         (self.pids, self.addresses) = match self.system.kind() {
             SystemKind::Rabbit => {
                 let servers = rabbit::RabbitServers { scripts: &self.rabbit, folder, port };
@@ -198,12 +236,22 @@ impl Servers {
                 let servers = nats::NatsServers { program: &self.nats, folder, port, is_synced };
                 servers.start(&mut self.processes).await?
             }
+            SystemKind::Kafka => {
+                let jars = &self.jars.join("kafka");
+                let is_synced = self.system == System::KafkaFsync;
+                let servers = KafkaServers { jars, folder, port, driver: self.driver(), is_synced };
+                servers.start(&mut self.processes).await?
+            }
+            SystemKind::RocketMq => {
+                let jars = &self.jars.join("rocketmq");
+                let servers = RocketMqServers { jars, folder, port, driver: self.driver() };
+                servers.start(&mut self.processes).await?
+            }
             SystemKind::Tercet => self.tercet.start().await?,
             SystemKind::TestServer(server) => {
                 server.start(&mut self.processes, &self.test_server_bin, folder, port).await?
             }
         };
-        self.port = Some(port);
         Ok(())
     }
 
@@ -228,6 +276,7 @@ impl Servers {
     pub(crate) async fn create_queue(&mut self, point: Point) -> Result<(), Error> {
         match self.system.kind() {
             SystemKind::Rabbit => rabbit::create_queue(&self.addresses[0]).await,
+            SystemKind::Kafka | SystemKind::RocketMq => self.driver().create_queue().await,
             SystemKind::Nats => {
                 nats::create_queue(&self.addresses[0], point == Point::Batch128).await
             }
@@ -274,6 +323,9 @@ impl Servers {
                 // The server at which the queue was declared.
                 SystemKind::Rabbit | SystemKind::TestServer(_) => Some(0),
                 SystemKind::Nats => nats::leader(&self.addresses).await,
+                SystemKind::Kafka | SystemKind::RocketMq => {
+                    self.driver().leader(&self.addresses).await
+                }
                 SystemKind::Tercet => self.tercet.leader().await?,
             };
             if let Some(leader) = leader {

@@ -7,11 +7,12 @@ use crate::points::Point;
 use crate::results::{Figure, LOAD_CPU_US, PERCENTILES_MS, RATE, Results, SERVER_CPU_US, Series};
 use crate::servers::System;
 
-const HEADINGS: [&str; 13] = [
+const HEADINGS: [&str; 14] = [
     "point",
     "phase",
     "system",
     "per second",
+    "spread",
     "÷ RabbitMQ",
     "servers' CPU, µs",
     "÷ RabbitMQ",
@@ -95,22 +96,40 @@ fn row(results: &Results, series: &Series) -> [String; HEADINGS.len()] {
         None => cell(series.median(|result| Some(result.secs)), 2) + " s",
         rate => cell(rate, 0),
     };
+    // The processor time of a driver is not measured.
+    let load_cpu_us = if series.system.has_driver() { None } else { series.median(LOAD_CPU_US) };
     let [p50, p99, p999] = PERCENTILES_MS.map(|(_, figure)| cell(series.median(figure), 2));
     [
         name(&series.point),
         series.phase.clone(),
         series.system.title().to_owned(),
         amount,
+        spread(series),
         ratio(RATE),
         cell(series.median(SERVER_CPU_US), 0),
         ratio(SERVER_CPU_US),
-        cell(series.median(LOAD_CPU_US), 0),
+        cell(load_cpu_us, 0),
         p50,
         p99,
         p999,
         cell(series.median(|result| result.costs.resident_mib.map(|mib| mib as f64)), 0),
         series.errors().to_string(),
     ]
+}
+
+/// The lowest and the highest rate of the repeats, or the same of an event's duration.
+fn spread(series: &Series) -> String {
+    if let [lowest, .., highest] = series.sorted(RATE)[..] {
+        return format!("{lowest:.0} to {highest:.0}");
+    }
+
+    let is_event = series.median(RATE).is_none();
+    match series.sorted(|result| Some(result.secs))[..] {
+        [lowest, .., highest] if is_event && highest > 0.0 => {
+            format!("{lowest:.2} to {highest:.2} s")
+        }
+        _ => String::new(),
+    }
 }
 
 #[cfg(test)]
@@ -134,10 +153,10 @@ mod tests {
         }));
         let text = markdown(&results).replace(' ', "");
         let expected = [
-            "|batch10|sendandreceive|RabbitMQ|50|1.00|80|1.00||2.00|9.00|30.00||0|",
-            "|batch10|sendandreceive|Tercet,SQS|200|4.00|20|0.25||2.00|9.00|30.00||0|",
-            "|long|first|Tercet,SQS|30||1|||2.00|9.00|30.00||0|",
-            "|long|last|Tercet,SQS|10||1|||2.00|9.00|30.00||0|",
+            "|batch10|sendandreceive|RabbitMQ|50||1.00|80|1.00||2.00|9.00|30.00||0|",
+            "|batch10|sendandreceive|Tercet,SQS|200|100to900|4.00|20|0.25||2.00|9.00|30.00||0|",
+            "|long|first|Tercet,SQS|30|||1|||2.00|9.00|30.00||0|",
+            "|long|last|Tercet,SQS|10|||1|||2.00|9.00|30.00||0|",
         ];
         assert_eq!(text.lines().skip(2).collect::<Vec<_>>(), expected);
     }

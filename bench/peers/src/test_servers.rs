@@ -1,7 +1,7 @@
 //! Servers of the SQS API that are made for tests. Each is one process that keeps its messages in
 //! memory, so they are compared with each other, and not with the clusters.
 //!
-//! Each listens only on 127.0.0.1 and logs no requests. `bench/peers/run` has their versions.
+//! Each listens only on 127.0.0.1 and logs no requests. `../run` and `../java/pom.xml` have their versions.
 
 use std::path::Path;
 use std::process::Command;
@@ -81,6 +81,20 @@ pub(crate) const FAUXQS: TestServer = TestServer {
         "require(process.argv[1]).buildApp({logger: false})\
          .listen({host: '127.0.0.1', port: {port}})",
         "{bin}/../lib/node_modules/fauxqs/dist/app.js",
+    ],
+    environment: &[],
+};
+
+pub(crate) const ELASTICMQ: TestServer = TestServer {
+    program: "java",
+    arguments: &[
+        "-Drest-sqs.bind-hostname=127.0.0.1",
+        "-Drest-sqs.bind-port={port}",
+        "-Dnode-address.port={port}",
+        "-Drest-stats.enabled=false",
+        "-cp",
+        "{bin}/../*",
+        "org.elasticmq.server.Main",
     ],
     environment: &[],
 };
