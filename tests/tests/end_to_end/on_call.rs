@@ -358,7 +358,7 @@ fn all_messages_of_a_tenant_are_moved_or_deleted_by_one_command() {
 }
 
 #[tokio::test]
-async fn a_message_group_of_grpc_is_found_and_deleted_in_a_standard_queue() {
+async fn a_message_group_of_grpc_is_found_and_not_deleted_as_a_tenant() {
     let operator = Operator::start(&["work"]);
     let client =
         Client::new(ClientConfig::new([operator.0.banner_field("grpc")])).expect("a client");
@@ -370,8 +370,8 @@ async fn a_message_group_of_grpc_is_found_and_deleted_in_a_standard_queue() {
     client.send("work", messages.into()).await.expect("a send");
 
     assert_eq!(operator.run("message search work --group gone").0, Some(0));
-    assert_eq!(operator.json("message delete work --group gone --yes")["deleted"], 1);
-    assert_eq!(operator.json("queue describe work")["visible"], 1);
+    assert_eq!(operator.json("message delete work --group gone --yes")["deleted"], 0);
+    assert_eq!(operator.json("queue describe work")["visible"], 2);
 }
 
 #[test]

@@ -10,8 +10,8 @@ use crate::queue::run_to_end;
 /// Selects all messages of a tenant.
 #[derive(Debug, clap::Args)]
 pub(crate) struct TenantOptions {
-    /// Instead of ids: all messages with this MessageGroupId that are visible or in backoff, or if there are none,
-    /// those of this message group of gRPC. The cluster goes on if the command is interrupted; `tercet queue redrive cancel` stops it.
+    /// Instead of ids: all messages with this MessageGroupId that are visible or in backoff. The cluster goes on
+    /// if the command is interrupted; `tercet queue redrive cancel` stops it.
     // The conflict also makes the ids optional.
     #[arg(long = "group", value_name = "GROUP", conflicts_with = "ids", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     tenant: Option<String>,
@@ -34,9 +34,8 @@ impl TenantOptions {
     ) -> Result<bool, Error> {
         if !self.dry_run {
             let tenant = self.name();
-            confirmation.confirm(&format!(
-                "Delete all messages of tenant or group {tenant} in queue {queue}?"
-            ))?;
+            confirmation
+                .confirm(&format!("Delete all messages of tenant {tenant} in queue {queue}?"))?;
         }
         let request = StartRedriveRequest { queue, delete: true, ..StartRedriveRequest::default() };
         self.run(client, output, request).await
@@ -75,18 +74,10 @@ impl TenantOptions {
     ) -> Result<bool, Error> {
         let tenant = self.name();
         let queue = request.queue.clone();
-        let mut request = StartRedriveRequest { dry_run: self.dry_run, ..request };
-        request.filter =
-            Some(MessageFilter { tenant: tenant.to_owned(), ..MessageFilter::default() });
-        let mut job = run_to_end(client, request.clone()).await?;
-
-        // Over gRPC, a standard queue can have message groups beside its tenants.
-        if job.matched == 0 && !job.stopped && !job.failed {
-            request.filter =
-                Some(MessageFilter { group: tenant.to_owned(), ..MessageFilter::default() });
-            job = run_to_end(client, request).await?;
-        }
-
+        let filter = Some(MessageFilter { tenant: tenant.to_owned(), ..MessageFilter::default() });
+        let job =
+            run_to_end(client, StartRedriveRequest { filter, dry_run: self.dry_run, ..request })
+                .await?;
         let (field, action) = match job.delete {
             true => ("deleted", "deleted".to_owned()),
             false => ("moved", format!("moved to {}", job.target)),
