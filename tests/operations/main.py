@@ -32,7 +32,6 @@ class Pager:
 
     def __init__(self):
         self.url = f"http://{Path(os.environ['HOSTS'], 'monitor.address').read_text().strip()}:9090/api/v1"
-        self.firing = []
         self.pending_or_firing = []
         # Since the beginning of the event, by their summaries.
         self.pages = {}
@@ -43,8 +42,8 @@ class Pager:
             with contextlib.suppress(OSError):
                 alerts = json.load(urlopen(f"{self.url}/alerts"))["data"]["alerts"]
                 self.pending_or_firing = [it for it in alerts if it["labels"]["severity"] == "critical"]
-                self.firing = [it for it in self.pending_or_firing if it["state"] == "firing"]
-                self.pages = self.pages | {it["annotations"]["summary"]: it for it in self.firing}
+                firing = [it for it in self.pending_or_firing if it["state"] == "firing"]
+                self.pages = self.pages | {it["annotations"]["summary"]: it for it in firing}
             time.sleep(1)
 
     def sees_all_targets(self):
