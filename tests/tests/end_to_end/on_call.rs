@@ -358,20 +358,23 @@ fn all_messages_of_a_tenant_are_moved_or_deleted_by_one_command() {
 }
 
 #[tokio::test]
-async fn a_message_group_of_grpc_is_found_and_not_deleted_as_a_tenant() {
+async fn a_message_group_of_grpc_is_found_and_its_deletion_spares_other_tenants() {
     let operator = Operator::start(&["work"]);
     let client =
         Client::new(ClientConfig::new([operator.0.banner_field("grpc")])).expect("a client");
-    let messages = ["gone", "stays"].map(|group| NewMessage {
+    let messages = ["", "other"].map(|tenant| NewMessage {
         body: "job".into(),
-        group: group.to_owned(),
+        group: "gone".to_owned(),
+        tenant: tenant.to_owned(),
         ..NewMessage::default()
     });
     client.send("work", messages.into()).await.expect("a send");
 
     assert_eq!(operator.run("message search work --group gone").0, Some(0));
-    assert_eq!(operator.json("message delete work --group gone --yes")["deleted"], 0);
-    assert_eq!(operator.json("queue describe work")["visible"], 2);
+    for deleted in [1, 0] {
+        assert_eq!(operator.json("message delete work --group gone --yes")["deleted"], deleted);
+    }
+    assert_eq!(operator.json("queue describe work")["visible"], 1);
 }
 
 #[test]
