@@ -76,12 +76,14 @@ pub(crate) fn load(rows: &dyn RowSource) -> Result<QueueMachine, LoadError> {
 const UNKNOWN_QUEUE: DecodeError = DecodeError::Invalid("queue of a row");
 
 fn load_leases(queue: &mut Queue, pack: u64, value: &Bytes) -> Result<(), DecodeError> {
-    for (delivery, lease) in LeasePack::from_bytes(value)?.leases(pack) {
-        queue.lanes.load_leased(lease.seq)?;
-        if !queue.index.load_leased(lease.seq) {
-            return Err(DecodeError::Invalid("position of a lease"));
+    for run in LeasePack::from_bytes(value)?.runs(pack) {
+        for (_, lease) in run.iter() {
+            queue.lanes.load_leased(lease.seq)?;
+            if !queue.index.load_leased(lease.seq) {
+                return Err(DecodeError::Invalid("position of a lease"));
+            }
         }
-        queue.start_lease(delivery, lease);
+        queue.start_leases(run);
     }
     queue.leases.load_pack(pack);
     Ok(())

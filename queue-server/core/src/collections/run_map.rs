@@ -71,9 +71,15 @@ impl RunMap {
 
     /// The id at `seq`.
     pub(crate) fn get(&self, seq: u64) -> Option<MessageId> {
+        Some(self.run_from(seq)?.id)
+    }
+
+    /// The id at `seq`, and the rest of its run.
+    pub(crate) fn run_from(&self, seq: u64) -> Option<MessageRun> {
         let (first, run) = self.last_starting_by(seq)?;
         let steps = seq.saturating_sub(first);
-        (steps < run.count).then(|| run.id.plus(steps))
+        (steps < run.count)
+            .then(|| MessageRun { id: run.id.plus(steps), count: run.count.saturating_sub(steps) })
     }
 
     /// The positions of `id`. Reads the runs of all blocks whose ids are around it.

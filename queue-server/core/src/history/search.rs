@@ -342,8 +342,9 @@ fn list_leases(
         _ => DeliveryNumber(0),
     };
     let leases = queue.leases.after(last).filter(|(_, lease)| matches(lease));
-    let states = leases
-        .map(|(delivery, lease)| (SearchCursor::Delivery(delivery), MessageState::of_lease(lease)));
+    let states = leases.map(|(delivery, lease)| {
+        (SearchCursor::Delivery(delivery), MessageState::of_lease(&lease))
+    });
     states.take(max_rows).collect()
 }
 

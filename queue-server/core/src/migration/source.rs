@@ -430,7 +430,7 @@ impl Queue {
         }
         let state = match *message {
             MigratingMessage::Leased { delivery, seq, .. } => {
-                let lease = self.leases.get(delivery).copied().filter(|lease| lease.seq == seq)?;
+                let lease = self.leases.get(delivery).filter(|lease| lease.seq == seq)?;
                 self.end_lease(delivery);
                 if self.is_dropped(seq) {
                     self.drop_message(seq, now, rows);

@@ -118,6 +118,11 @@ impl MessageId {
 }
 
 impl DeliveryNumber {
+    /// The number of the delivery that is `steps` later.
+    pub(crate) const fn plus(self, steps: u64) -> Self {
+        Self(self.0.saturating_add(steps))
+    }
+
     /// The number of the next delivery of `queue`, which has this delivery count.
     pub(crate) fn from_count(queue: QueueId, count: u64) -> Option<Self> {
         if has_prefix(count) { Some(Self(count)) } else { Self::new(queue, count) }

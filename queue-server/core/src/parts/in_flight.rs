@@ -12,12 +12,15 @@
 //!
 //! A *run* is a sequence of similar leases, usually from one receive, and stores only its first
 //! lease. The others are equal to it, except that their positions and delivery numbers count up.
+//! In memory a run is one entry too. It is split when a part of it is settled.
+//!
+//! Invariant: runs that continue each other are merged, so the same leases compare equal.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 
-use tercet_machine::{DecodeError, Layout, Rows, TimestampMs};
+use tercet_machine::{Count as _, DecodeError, Layout, Rows, TimestampMs};
 
+use crate::collections::packed_map::narrow;
 use crate::limits::MIN_TICK_SHARE;
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::ids::{DeliveryNumber, QueueId};
@@ -63,12 +66,62 @@ impl Lease {
     }
 }
 
+/// Leases with consecutive delivery numbers and positions that are otherwise equal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LeaseRun {
+    /// The delivery of the first lease.
+    pub(crate) delivery: DeliveryNumber,
+    pub(crate) first: Lease,
+    pub(crate) count: u64,
+}
+
+impl LeaseRun {
+    pub(crate) const fn single(delivery: DeliveryNumber, lease: Lease) -> Self {
+        Self { delivery, first: lease, count: 1 }
+    }
+
+    pub(crate) fn iter(self) -> impl DoubleEndedIterator<Item = (DeliveryNumber, Lease)> + Clone {
+        (0..self.count).map(move |steps| self.skip(steps)).map(|rest| (rest.delivery, rest.first))
+    }
+
+    /// The delivery after the last.
+    const fn end(self) -> DeliveryNumber {
+        self.delivery.plus(self.count)
+    }
+
+    const fn skip(self, steps: u64) -> Self {
+        Self {
+            delivery: self.delivery.plus(steps),
+            first: Lease { seq: self.first.seq.saturating_add(steps), ..self.first },
+            count: self.count.saturating_sub(steps),
+        }
+    }
+
+    /// The part from `delivery` on, which may be empty.
+    const fn starting_at(self, delivery: DeliveryNumber) -> Self {
+        self.skip(delivery.0.saturating_sub(self.delivery.0))
+    }
+
+    /// The part before `delivery`, which may be empty.
+    fn before(self, delivery: DeliveryNumber) -> Self {
+        Self { count: self.count.min(delivery.0.saturating_sub(self.delivery.0)), ..self }
+    }
+
+    /// Both as one run, if `next` continues this one.
+    fn join(self, next: Self) -> Option<Self> {
+        let joined = Self { count: self.count.saturating_add(next.count), ..self };
+        if joined.skip(self.count) == next { Some(joined) } else { None }
+    }
+}
+
 /// All leases of one queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Leases {
-    by_delivery: BTreeMap<DeliveryNumber, Lease>,
-    /// With the lane of each.
-    by_deadline: BTreeSet<(TimestampMs, DeliveryNumber, u32)>,
+    /// By their first deliveries.
+    runs: BTreeMap<DeliveryNumber, LeaseRun>,
+    /// The deadline and the first delivery of each run.
+    by_deadline: BTreeSet<(TimestampMs, DeliveryNumber)>,
+    len: u64,
     /// The positions of the messages in transit.
     in_transit: BTreeSet<u64>,
     /// The deliveries of the messages that have a message group, by position. Empty unless the queue
@@ -103,7 +156,7 @@ impl Leases {
     pub(crate) fn at_position(&self, seq: u64) -> Option<(DeliveryNumber, Lease)> {
         let in_batch = self.in_batches.get(&seq).copied();
         let delivery = in_batch.or_else(|| Some(self.iter().find(|(_, it)| it.seq == seq)?.0))?;
-        Some((delivery, *self.get(delivery)?))
+        Some((delivery, self.get(delivery)?))
     }
 
     /// The positions and deliveries within `from..to` that are in batches of message groups.
@@ -114,9 +167,9 @@ impl Leases {
         self.in_batches.range(from.min(to)..to).map(|(seq, delivery)| (*seq, *delivery))
     }
 
-    /// Marks a lease as part of a batch of its message group.
-    pub(crate) fn add_to_batch(&mut self, delivery: DeliveryNumber) {
-        self.in_batches.extend(self.by_delivery.get(&delivery).map(|it| (it.seq, delivery)));
+    /// Marks leases as part of a batch of their message group.
+    pub(crate) fn add_to_batch(&mut self, run: LeaseRun) {
+        self.in_batches.extend(run.iter().map(|(delivery, lease)| (lease.seq, delivery)));
     }
 
     /// Marks exactly the leases at these positions as parts of batches.
@@ -126,48 +179,110 @@ impl Leases {
     }
 
     /// Number of all leases.
-    pub(crate) fn len(&self) -> u64 {
-        u64::try_from(self.by_delivery.len()).unwrap_or(u64::MAX)
+    pub(crate) const fn len(&self) -> u64 {
+        self.len
     }
 
-    pub(crate) fn get(&self, delivery: DeliveryNumber) -> Option<&Lease> {
-        self.by_delivery.get(&delivery)
+    pub(crate) fn get(&self, delivery: DeliveryNumber) -> Option<Lease> {
+        Some(self.run_from(delivery)?.first)
     }
 
-    /// The lease for which `receipt` is valid at `now`.
-    pub(crate) fn get_valid(&self, receipt: DeliveryNumber, now: TimestampMs) -> Option<&Lease> {
-        self.get(receipt).filter(|lease| !lease.is_in_transit && now < lease.deadline)
+    /// The lease of `delivery`, and the rest of its run.
+    pub(crate) fn run_from(&self, delivery: DeliveryNumber) -> Option<LeaseRun> {
+        Some(self.run_around(delivery)?.starting_at(delivery))
     }
 
-    /// Adds a lease, or replaces and returns that of the same delivery.
-    pub(crate) fn put(&mut self, delivery: DeliveryNumber, lease: Lease) -> Option<Lease> {
-        let previous = self.by_delivery.insert(delivery, lease);
-        previous.inspect(|previous| self.unindex(delivery, previous));
-        self.by_deadline.insert((lease.deadline, delivery, lane_of(lease.seq)));
-        self.in_transit.extend(lease.is_in_transit.then_some(lease.seq));
-        self.dirty_packs.insert(pack_of(delivery.0));
-        previous
+    fn run_around(&self, delivery: DeliveryNumber) -> Option<LeaseRun> {
+        let (_, run) = self.runs.range(..=delivery).next_back()?;
+        if delivery < run.end() { Some(*run) } else { None }
     }
 
-    pub(crate) fn remove(&mut self, delivery: DeliveryNumber) -> Option<Lease> {
-        let lease = self.by_delivery.remove(&delivery)?;
-        self.unindex(delivery, &lease);
-        self.in_batches.remove(&lease.seq);
-        self.dirty_packs.insert(pack_of(delivery.0));
-        Some(lease)
+    /// The leases from `delivery` on.
+    fn runs_from(&self, delivery: DeliveryNumber) -> impl Iterator<Item = LeaseRun> {
+        let start = self.run_around(delivery).map_or(delivery, |run| run.delivery);
+        self.runs.range(start..).map(move |(_, run)| run.starting_at(delivery))
     }
 
-    fn unindex(&mut self, delivery: DeliveryNumber, lease: &Lease) {
-        self.by_deadline.remove(&(lease.deadline, delivery, lane_of(lease.seq)));
-        self.in_transit.remove(&lease.seq);
+    /// Adds leases, or replaces those of the same deliveries, and then returns the first of those.
+    ///
+    /// Invariant: the deliveries are all new, or all in one run.
+    pub(crate) fn put(&mut self, run: LeaseRun) -> Option<Lease> {
+        let replaced = self.cut(run);
+        if run.first.is_in_transit {
+            self.in_transit.extend(run.iter().map(|(_, lease)| lease.seq));
+        }
+
+        let mut merged = run;
+        if let Some((_, &previous)) = self.runs.range(..run.delivery).next_back()
+            && let Some(joined) = previous.join(merged)
+        {
+            merged = joined;
+        }
+        if let Some(&next) = self.runs.get(&run.end())
+            && let Some(joined) = merged.join(next)
+        {
+            self.remove_entry(next);
+            merged = joined;
+        }
+
+        self.put_entry(merged);
+        self.len = self.len.saturating_add(run.count);
+        replaced
+    }
+
+    /// Removes a run, or a part of one.
+    pub(crate) fn remove(&mut self, run: LeaseRun) {
+        self.cut(run);
+        if !self.in_batches.is_empty() {
+            for (_, lease) in run.iter() {
+                self.in_batches.remove(&lease.seq);
+            }
+        }
+    }
+
+    /// Takes the deliveries of `part` out of their run, and marks their packs as changed. Returns the first
+    /// of their leases, if they have any.
+    fn cut(&mut self, part: LeaseRun) -> Option<Lease> {
+        self.dirty_packs.extend(pack_of(part.delivery.0)..=pack_of(part.end().0.saturating_sub(1)));
+        let whole = self.run_around(part.delivery)?;
+        assert!(part.end() <= whole.end(), "the deliveries are in one run");
+
+        self.remove_entry(whole);
+        for rest in [whole.before(part.delivery), whole.starting_at(part.end())] {
+            if rest.count > 0 {
+                self.put_entry(rest);
+            }
+        }
+
+        let removed = whole.starting_at(part.delivery).before(part.end());
+        self.len.decrease(removed.count);
+        if removed.first.is_in_transit {
+            for (_, lease) in removed.iter() {
+                self.in_transit.remove(&lease.seq);
+            }
+        }
+        Some(removed.first)
+    }
+
+    fn put_entry(&mut self, run: LeaseRun) {
+        self.runs.insert(run.delivery, run);
+        self.by_deadline.insert((run.first.deadline, run.delivery));
+    }
+
+    fn remove_entry(&mut self, run: LeaseRun) {
+        self.runs.remove(&run.delivery);
+        self.by_deadline.remove(&(run.first.deadline, run.delivery));
     }
 
     /// Writes the changed packs.
     pub(crate) fn write(&mut self, queue: QueueId, rows: &mut Rows) {
         for pack in std::mem::take(&mut self.dirty_packs) {
-            let span = DeliveryNumber(pack_start(pack))
-                ..DeliveryNumber(pack_start(pack.saturating_add(1)));
-            let row = LeasePack::new(self.by_delivery.range(span));
+            let end = DeliveryNumber(pack_start(pack.saturating_add(1)));
+            let runs = self
+                .runs_from(DeliveryNumber(pack_start(pack)))
+                .take_while(|run| run.delivery < end);
+            let row = LeasePack(runs.map(|run| StoredRun::new(run.before(end))).collect());
+
             let key = keys::leases(queue, pack);
             if row.0.is_empty() {
                 if self.packs.remove(&pack) {
@@ -188,17 +303,16 @@ impl Leases {
     }
 
     /// All leases, in the order of their deliveries.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (DeliveryNumber, &Lease)> {
-        self.by_delivery.iter().map(|(delivery, lease)| (*delivery, lease))
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (DeliveryNumber, Lease)> {
+        self.runs.values().flat_map(|run| run.iter())
     }
 
     /// The leases after `delivery`, in the order of their deliveries.
     pub(crate) fn after(
         &self,
         delivery: DeliveryNumber,
-    ) -> impl Iterator<Item = (DeliveryNumber, &Lease)> {
-        let after = (Bound::Excluded(delivery), Bound::Unbounded);
-        self.by_delivery.range(after).map(|(delivery, lease)| (*delivery, lease))
+    ) -> impl Iterator<Item = (DeliveryNumber, Lease)> {
+        self.runs_from(delivery.plus(1)).flat_map(LeaseRun::iter)
     }
 
     pub(crate) fn first_deadline(&self) -> Option<TimestampMs> {
@@ -210,10 +324,13 @@ impl Leases {
     /// If there are more, one tenant's burst must not delay the others. So half of the places are for
     /// the first few leases of each lane, and a quarter for those that have ended last.
     pub(crate) fn list_due(&self, now: TimestampMs, count: usize) -> Vec<(DeliveryNumber, u64)> {
-        let due = self.by_deadline.range(..=(now, DeliveryNumber(u64::MAX), u32::MAX));
+        let due = self.by_deadline.range(..=(now, DeliveryNumber(u64::MAX)));
+        let due = due.filter_map(|(_, first)| self.runs.get(first)).flat_map(|run| run.iter());
+        let due = due.map(|(delivery, lease)| (lease.deadline, delivery, lease.seq));
+
         let mut seen: BTreeMap<u32, usize> = BTreeMap::new();
-        let first_of_lanes = due.clone().filter(|(.., lane)| {
-            let seen = seen.entry(*lane).or_default();
+        let first_of_lanes = due.clone().filter(|(.., seq)| {
+            let seen = seen.entry(lane_of(*seq)).or_default();
             *seen = seen.saturating_add(1);
             *seen <= (count / 8).clamp(1, MIN_TICK_SHARE)
         });
@@ -224,24 +341,23 @@ impl Leases {
             }
             chosen.insert(entry);
         }
-        let deliveries = chosen.into_iter().map(|(_, delivery, _)| *delivery);
-        deliveries.filter_map(|delivery| Some((delivery, self.get(delivery)?.seq))).collect()
+        chosen.into_iter().map(|(_, delivery, seq)| (delivery, seq)).collect()
     }
 }
 
-/// Leases with consecutive delivery numbers and positions that are otherwise equal.
+/// The part of a [`LeaseRun`] that is in one pack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct LeaseRun {
+struct StoredRun {
     offset: u8,
     count: u8,
     first: Lease,
 }
 
-tercet_machine::layout!(struct LeaseRun { offset, count, first });
+tercet_machine::layout!(struct StoredRun { offset, count, first });
 
 /// The leases of a pack.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct LeasePack(Vec<LeaseRun>);
+pub(crate) struct LeasePack(Vec<StoredRun>);
 
 tercet_machine::layout!(struct LeasePack(list), version = 1, check = check_leases);
 
@@ -249,35 +365,19 @@ fn check_leases(pack: &LeasePack) -> Result<(), DecodeError> {
     check_runs(pack.0.iter().map(|run| (run.offset, run.count)), "run of leases")
 }
 
-impl LeaseRun {
-    /// The lease that is `steps` after the first.
-    fn lease(&self, steps: u8) -> Lease {
-        Lease { seq: self.first.seq.saturating_add(u64::from(steps)), ..self.first }
+impl StoredRun {
+    fn new(run: LeaseRun) -> Self {
+        Self { offset: pack_offset(run.delivery.0), count: narrow(run.count), first: run.first }
     }
 }
 
 impl LeasePack {
-    fn new<'a>(leases: impl Iterator<Item = (&'a DeliveryNumber, &'a Lease)>) -> Self {
-        let mut runs: Vec<LeaseRun> = Vec::new();
-        for (delivery, lease) in leases {
-            let offset = pack_offset(delivery.0);
-            let continues = |run: &&mut LeaseRun| {
-                run.offset.saturating_add(run.count) == offset && run.lease(run.count) == *lease
-            };
-            match runs.last_mut().filter(continues) {
-                Some(run) => run.count = run.count.saturating_add(1),
-                None => runs.push(LeaseRun { offset, count: 1, first: *lease }),
-            }
-        }
-        Self(runs)
-    }
-
-    /// The leases of pack `pack` with their deliveries.
-    pub(crate) fn leases(&self, pack: u64) -> impl Iterator<Item = (DeliveryNumber, Lease)> {
-        self.0.iter().flat_map(move |run| {
-            let first = pack_start(pack).saturating_add(u64::from(run.offset));
-            let delivery = move |steps: u8| DeliveryNumber(first.saturating_add(u64::from(steps)));
-            (0..run.count).map(move |steps| (delivery(steps), run.lease(steps)))
+    /// The leases of pack `pack`.
+    pub(crate) fn runs(&self, pack: u64) -> impl Iterator<Item = LeaseRun> {
+        self.0.iter().map(move |run| LeaseRun {
+            delivery: DeliveryNumber(pack_start(pack)).plus(run.offset.into()),
+            first: run.first,
+            count: run.count.into(),
         })
     }
 }
@@ -286,6 +386,25 @@ impl LeasePack {
 mod tests {
     use super::*;
     use crate::model::position::lane_start;
+
+    #[test]
+    fn a_run_is_split_only_while_its_leases_differ() {
+        let first = Lease::new(100, DeliveryAttempts::default(), TimestampMs(0), 30);
+        let batch = LeaseRun { delivery: DeliveryNumber(1), first, count: 128 };
+        let slow = LeaseRun { count: 1, ..batch.skip(50) };
+        let mut leases = Leases::default();
+
+        leases.put(batch);
+        leases.put(LeaseRun { first: slow.first.with_deadline(TimestampMs(60)), ..slow });
+        assert_eq!((leases.runs.len(), leases.len()), (3, 128));
+
+        leases.put(slow);
+        assert_eq!((leases.runs.len(), leases.by_deadline.len()), (1, 1));
+
+        leases.remove(batch.before(slow.delivery));
+        leases.remove(batch.starting_at(slow.end()));
+        assert!(leases.iter().eq(slow.iter()));
+    }
 
     #[test]
     fn a_lease_in_the_middle_of_the_burst_of_another_tenant_is_in_the_next_tick() {
@@ -299,7 +418,7 @@ mod tests {
                 length_ms: 0,
                 is_in_transit: false,
             };
-            leases.put(DeliveryNumber(number), lease);
+            leases.put(LeaseRun::single(DeliveryNumber(number), lease));
         }
         let due = leases.list_due(TimestampMs(10_000), 64);
         assert_eq!(due.len(), 64);

@@ -7,7 +7,7 @@ use crate::limits::{READY_LANES_COUNTED, max_in_flight_per_queue};
 use crate::model::name_hash::NameHash;
 use crate::model::position::lane_of;
 use crate::model::work_outcome::WorkOutcome;
-use crate::parts::in_flight::Leases;
+use crate::parts::in_flight::{LeaseRun, Leases};
 use crate::parts::ready::lanes::Lanes;
 use crate::parts::throttle::WHOLE_QUEUE;
 use crate::parts::throttle::windows::RateWindow;
@@ -54,18 +54,18 @@ impl Queue {
         allowed
     }
 
-    /// Counts a delivery of the message at `seq` towards the rates.
-    pub(super) fn count_delivery(&mut self, seq: u64, now: TimestampMs) {
-        for subject in self.subjects_of(lane_of(seq)) {
-            self.throttle.count_delivery(subject, now);
+    /// Counts deliveries towards the rates.
+    pub(super) fn count_deliveries(&mut self, run: LeaseRun, now: TimestampMs) {
+        for subject in self.subjects_of(lane_of(run.first.seq)) {
+            self.throttle.count_deliveries(subject, run.count, now);
             self.update_throttled(subject);
         }
     }
 
-    /// Counts the message at `seq` as held by a consumer, or as no longer held.
-    pub(super) fn count_in_flight(&mut self, seq: u64, is_held: bool) {
-        for subject in self.subjects_of(lane_of(seq)) {
-            self.throttle.count_in_flight(subject, is_held);
+    /// Counts messages as held by a consumer, or as no longer held.
+    pub(super) fn count_in_flight(&mut self, run: LeaseRun, is_held: bool) {
+        for subject in self.subjects_of(lane_of(run.first.seq)) {
+            self.throttle.count_in_flight(subject, run.count, is_held);
             self.update_throttled(subject);
         }
     }

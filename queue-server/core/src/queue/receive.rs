@@ -8,12 +8,14 @@ use tercet_machine::{Context, Rows};
 
 use crate::collections::packed_map::narrow;
 use crate::limits::{MAX_BATCH, MAX_LEASE_MS};
+use crate::model::attempts::DeliveryAttempts;
 use crate::model::event::{EventKind, NewEvent};
-use crate::model::ids::DeliveryNumber;
+use crate::model::ids::{DeliveryNumber, MessageId};
 use crate::model::refusal::Refusal;
 use crate::model::reply::{LeasedMessage, Reply};
 use crate::parts::dedup::{DedupKey, FirstResult};
-use crate::parts::in_flight::Lease;
+use crate::parts::in_flight::{Lease, LeaseRun};
+use crate::parts::ready::message_index::IndexedRun;
 use crate::parts::throttle::WHOLE_QUEUE;
 use crate::parts::waiting::parked::Parking;
 use crate::queue::state::Queue;
@@ -41,6 +43,7 @@ impl Queue {
         let capacity = options.shard_capacity.min(self.in_flight_capacity());
         Refusal::TooManyLeased.unless(capacity > 0 || self.ready() == 0)?;
         let count = options.count.min(capacity.try_into().unwrap_or(usize::MAX));
+
         let mut deliveries = Vec::new();
         let mut passed_over = 0_usize;
         let mut throttled = 0_usize;
@@ -55,19 +58,28 @@ impl Queue {
                 throttled = throttled.saturating_add(1);
                 continue;
             }
+
             let seqs = match self.take_positions(lane, is_only, wanted) {
                 Ok(seqs) => seqs,
                 // Return what was received so far. The next call is refused.
                 Err(_) if !deliveries.is_empty() || passed_over > 0 => break,
                 Err(refusal) => return Err(refusal),
             };
-            for seq in seqs {
-                match self.deliver(context, seq, lease_ms, rows)? {
-                    Some(delivery) => deliveries.push(delivery),
-                    None => passed_over = passed_over.saturating_add(1),
+
+            let mut rest = seqs.as_slice();
+            while let Some(run) = self.split_off_run(&mut rest) {
+                match self.deliver(context, run, lease_ms, rows)? {
+                    Some(leases) => {
+                        let leases = leases.iter().zip(run.ids());
+                        deliveries.extend(
+                            leases.map(|((receipt, lease), id)| leased_message(id, receipt, lease)),
+                        );
+                    }
+                    None => passed_over = passed_over.saturating_add(narrow(run.count)),
                 }
             }
         }
+
         if lease_ms == 0 {
             // Leases of zero duration end now, not at a tick: the next receive must find the
             // messages.
@@ -92,19 +104,21 @@ impl Queue {
         let (now, lease_ms) = (context.now, self.lease_ms(options)?);
         let first_result = self.dedup.first_result(&key, now, rows);
         let leases = first_result.and_then(|first_result| self.unchanged_leases(&first_result));
-        let reply =
-            match leases.filter(|leases| leases.iter().all(|(_, lease)| now < lease.deadline)) {
-                None => self.receive(context, options, rows)?,
-                Some(leases) => {
-                    let restart = |(receipt, lease): (DeliveryNumber, Lease)| {
-                        let lease = Lease::new(lease.seq, lease.attempts, now, lease_ms);
-                        self.set_lease(context, receipt, lease, rows);
-                        self.leased_message(receipt, lease)
-                    };
-                    let deliveries = leases.into_iter().map(restart).collect();
-                    Reply::Received { deliveries, has_passed_over: false }
-                }
-            };
+        let reply = match leases
+            .filter(|leases| leases.iter().all(|(_, lease)| now < lease.deadline))
+        {
+            None => self.receive(context, options, rows)?,
+            Some(leases) => {
+                let restart = |(receipt, lease): (DeliveryNumber, Lease)| {
+                    let lease = Lease::new(lease.seq, lease.attempts, now, lease_ms);
+                    let message = self.index.run_at(lease.seq, 1);
+                    self.set_deadlines(context, LeaseRun::single(receipt, lease), message, rows);
+                    leased_message(message.id, receipt, lease)
+                };
+                let deliveries = leases.into_iter().map(restart).collect();
+                Reply::Received { deliveries, has_passed_over: false }
+            }
+        };
         if let Reply::Received { deliveries, .. } = &reply {
             let receipts = deliveries.iter().map(|delivery| delivery.receipt).collect();
             let result = FirstResult::Receive { deadline: now.plus(lease_ms), receipts };
@@ -121,11 +135,11 @@ impl Queue {
         first_result: &FirstResult,
     ) -> Option<Vec<(DeliveryNumber, Lease)>> {
         let FirstResult::Receive { deadline, receipts } = first_result else { return None };
-        let is_unchanged = |lease: &&Lease| {
+        let is_unchanged = |lease: &Lease| {
             lease.deadline == *deadline && !lease.is_in_transit && !self.is_dropped(lease.seq)
         };
         let find_lease = |receipt: &DeliveryNumber| {
-            Some((*receipt, *self.leases.get(*receipt).filter(is_unchanged)?))
+            Some((*receipt, self.leases.get(*receipt).filter(is_unchanged)?))
         };
 
         let leases: Vec<_> = receipts.iter().map_while(find_lease).collect();
@@ -160,41 +174,67 @@ impl Queue {
         Ok(self.index.take_ready(self.visible_span(lane, 0), narrow(count)))
     }
 
-    /// Leases a message. Returns `None` for one that was received too often: it is parked until the
-    /// next tick moves it to the dead-letter queue.
+    /// Takes the first messages off `seqs` that follow each other, and have had the same attempts.
+    fn split_off_run(&self, seqs: &mut &[u64]) -> Option<IndexedRun> {
+        let longest = self.index.run_at(*seqs.first()?, seqs.len() as u64);
+        let attempts = self.attempts.get(longest.seq);
+        let pairs = seqs.iter().zip(longest.positions());
+        let count = pairs
+            .take_while(|(seq, next)| *seq == next && self.attempts.get(*next) == attempts)
+            .count();
+
+        seqs.split_off(..count)?;
+        Some(IndexedRun { count: count as u64, ..longest })
+    }
+
+    /// Leases messages. Returns `None` if they were received too often: they are parked until the
+    /// next tick moves them to the dead-letter queue.
     fn deliver(
         &mut self,
         context: &Context,
-        seq: u64,
+        run: IndexedRun,
         lease_ms: u64,
         rows: &mut Rows,
-    ) -> Result<Option<LeasedMessage>, Refusal> {
-        let receipt = DeliveryNumber::from_count(self.id, self.counters.next_delivery)
+    ) -> Result<Option<LeaseRun>, Refusal> {
+        let IndexedRun { seq, count, .. } = run;
+        let delivery = DeliveryNumber::from_count(self.id, self.counters.next_delivery)
             .ok_or(Refusal::NumbersExhausted)?;
-        self.counters.next_delivery = self.counters.next_delivery.saturating_add(1);
-        let attempts = self.take_attempts(seq, rows);
+        self.counters.next_delivery = self.counters.next_delivery.saturating_add(count);
+
+        let attempts = self.attempts.get(seq);
+        if attempts != DeliveryAttempts::default() {
+            for seq in run.positions() {
+                self.take_attempts(seq, rows);
+            }
+        }
+
         if self.definition.attributes.counts_receives() && self.has_exhausted_attempts(&attempts) {
-            self.lanes.end_lease(seq);
-            self.park(seq, attempts, Parking::dead_letter(context.now), context.now, rows);
+            for seq in run.positions() {
+                self.lanes.end_leases(seq, 1);
+                self.park(seq, attempts, Parking::dead_letter(context.now), context.now, rows);
+            }
             return Ok(None);
         }
+
         let attempts = attempts.received_at(context.now);
         let totals = &mut self.counters.totals;
-        totals.received = totals.received.saturating_add(1);
-        totals.redelivered = totals.redelivered.saturating_add(u64::from(attempts.received > 1));
-        let lease = Lease::new(seq, attempts, context.now, lease_ms);
-        self.start_lease(receipt, lease);
-        self.count_delivery(seq, context.now);
-        let message = self.leased_message(receipt, lease);
-        self.record_event(
-            NewEvent::new(context.now, message.id, EventKind::Received, receipt.0),
-            rows,
-        );
-        Ok(Some(message))
-    }
+        totals.received = totals.received.saturating_add(count);
+        if attempts.received > 1 {
+            totals.redelivered = totals.redelivered.saturating_add(count);
+        }
 
-    fn leased_message(&self, receipt: DeliveryNumber, lease: Lease) -> LeasedMessage {
-        let Lease { seq, deadline, attempts, .. } = lease;
-        LeasedMessage { seq, id: self.index.id(seq), receipt, deadline, attempts }
+        let leases =
+            LeaseRun { delivery, first: Lease::new(seq, attempts, context.now, lease_ms), count };
+        self.start_leases(leases);
+        self.count_deliveries(leases, context.now);
+        for (id, receipt) in run.ids().zip(delivery.0..) {
+            self.record_event(NewEvent::new(context.now, id, EventKind::Received, receipt), rows);
+        }
+        Ok(Some(leases))
     }
+}
+
+const fn leased_message(id: MessageId, receipt: DeliveryNumber, lease: Lease) -> LeasedMessage {
+    let Lease { seq, deadline, attempts, .. } = lease;
+    LeasedMessage { seq, id, receipt, deadline, attempts }
 }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tercet_machine::{Context, Rows, TimestampMs};
 
+use crate::collections::packed_map::narrow;
 use crate::commands::command::NewMessage;
 use crate::limits::{MAX_DELAY_MS, MAX_HALF_MESSAGES_PER_QUEUE};
 use crate::model::event::{EventKind, NewEvent};
@@ -113,22 +114,47 @@ impl Queue {
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         let mut all = Acceptances(PerMessage::with_capacity(messages.len()));
-        let (mut first_seq, mut duplicates) = (0, Vec::new());
-        let messages = messages.into_iter().zip(dedup_keys);
-        for ((index, (message, dedup_key)), duplicate) in (0..).zip(messages).zip(duplicate_checks)
+        let mut first_seq = 0;
+        let mut duplicates = Vec::new();
+        let mut run = PerMessage::with_capacity(messages.len());
+
+        let mut messages = messages.into_iter();
+        for (index, (dedup_key, duplicate)) in
+            dedup_keys.into_iter().zip(duplicate_checks).enumerate()
         {
+            let message = messages.next().expect("each check is of a message");
             if let Some(original) = all.original(*duplicate) {
                 let event = NewEvent::new(context.now, original.id, EventKind::Duplicate, 0);
                 self.record_event(event, rows);
-                duplicates.push(index);
+                duplicates.push(narrow(index as u64));
                 all.push(original);
                 continue;
             }
+
+            let NewMessage { is_half, first_check_s, delay_ms, .. } = message;
+            let is_continued = duplicate_checks.get(index.saturating_add(1))
+                == Some(&Duplicate::No)
+                && messages.as_slice().first().is_some_and(|next| have_same_fate(&message, next));
             let accepted = self.accept(context, &message.group, dedup_key, rows)?;
-            let seq = self.store(message, accepted, rows);
-            first_seq = if first_seq == 0 { seq } else { first_seq };
             all.push(accepted);
+
+            let row = self.store_body(message, accepted, rows);
+            if is_half {
+                self.claim_unique_key(&row, HolderPlace::Half, rows);
+                self.add_half_message(&row, first_check_s, rows);
+                continue;
+            }
+
+            self.remove_replaced(&row, context.now, rows);
+            run.push(row);
+            if !is_continued {
+                let event = NewEvent::new(context.now, accepted.id, EventKind::Sent, 0);
+                let seq = self.enqueue(&mut run, delay_ms, event, rows);
+                first_seq = if first_seq == 0 { seq } else { first_seq };
+                run.clear();
+            }
         }
+
         let (ids, sequences, sent) = all.finish();
         Ok(Reply::Sent { ids, first_seq, duplicates, sequences, sent })
     }
@@ -173,8 +199,13 @@ impl Queue {
         u32::try_from(body.len()).unwrap_or(u32::MAX)
     }
 
-    /// Stores a message of a send. Returns its position, or 0 if it has none yet.
-    fn store(&mut self, message: NewMessage, accepted: Accepted, rows: &mut Rows) -> u64 {
+    /// Stores the body of a new message, and returns its row.
+    fn store_body(
+        &mut self,
+        message: NewMessage,
+        accepted: Accepted,
+        rows: &mut Rows,
+    ) -> MessageRow {
         let Accepted { id, sequence, sent } = accepted;
         let row = MessageRow {
             attribute_bytes: message.attribute_bytes,
@@ -190,45 +221,56 @@ impl Queue {
             ..MessageRow::plain(id, sent, self.count_sent_bytes(&message.body, message.sealed_size))
         };
         rows.keep_body(id.body(), message.body);
-        if message.is_half {
-            self.claim_unique_key(&row, HolderPlace::Half, rows);
-            self.add_half_message(&row, message.first_check_s, rows);
-            return 0;
-        }
-        self.remove_replaced(&row, sent, rows);
-        self.enqueue(row, message.delay_ms, NewEvent::new(sent, id, EventKind::Sent, 0), rows)
+        row
     }
 
-    /// Adds a message that was sent, published, dead-lettered or redriven, at the time of `event`.
-    /// Without `delay_ms` it gets the delay of the queue. Returns its position, or 0 if it is
-    /// delayed.
+    /// Adds messages that were sent, published, dead-lettered or redriven, and records `event` for each.
+    /// Without `delay_ms` they get the delay of the queue. Returns the position of the first, or 0 if they
+    /// are delayed.
     ///
-    /// Invariant: the caller has checked the limits on lanes.
+    /// Invariant: they have consecutive ids, and one lane and delivery time. The caller has checked the limits on lanes.
     pub(crate) fn enqueue(
         &mut self,
-        mut row: MessageRow,
+        run: &mut [MessageRow],
         delay_ms: Option<u64>,
         event: NewEvent,
         rows: &mut Rows,
     ) -> u64 {
-        row.enqueued = event.time;
+        run.iter_mut().for_each(|row| row.enqueued = event.time);
+        let first = run.first().expect("a run has a message");
+
         let mut delay_ms = self.delay_ms(delay_ms);
         // What a subscription only forwards takes effect in its endpoint.
         if self.kind != QueueKind::Forwarded
-            && row.origin.as_ref().is_none_or(|it| it.is_redriven || it.reason.is_none())
+            && first.origin.as_ref().is_none_or(|it| it.is_redriven || it.reason.is_none())
         {
-            delay_ms = delay_ms.max(row.deliver_at.since(event.time));
+            delay_ms = delay_ms.max(first.deliver_at.since(event.time));
         }
-        if let Some(due) = self.due_time(&row, delay_ms) {
-            self.add_delayed(&MessageRow { enqueued: due, ..row }, rows);
-            self.record_event(event, rows);
-            self.record_event(NewEvent::new(event.time, event.id, EventKind::Delayed, due.0), rows);
+
+        if let Some(due) = self.due_time(first, delay_ms) {
+            for row in run {
+                row.enqueued = due;
+                self.add_delayed(row, rows);
+                self.record_event(NewEvent { id: row.id, ..event }, rows);
+                self.record_event(
+                    NewEvent::new(event.time, row.id, EventKind::Delayed, due.0),
+                    rows,
+                );
+            }
             return 0;
         }
-        let seq =
-            if row.is_plain() { self.append_packed(&row, rows) } else { self.append(&row, rows) };
-        self.record_event(NewEvent { detail: seq, ..event }, rows);
-        seq
+
+        let lane = self.get_or_create_lane_for(first);
+        let mut first_seq = None;
+        for part in run.chunk_by(|row, next| row.is_plain() == next.is_plain()) {
+            let is_packed = part.first().is_some_and(MessageRow::is_plain);
+            let start = self.append_run(lane, part, is_packed, rows);
+            first_seq.get_or_insert(start);
+            for (row, seq) in part.iter().zip(start..) {
+                self.record_event(NewEvent { id: row.id, detail: seq, ..event }, rows);
+            }
+        }
+        first_seq.unwrap_or_default()
     }
 
     fn delay_ms(&self, own_ms: Option<u64>) -> u64 {
@@ -311,4 +353,15 @@ impl Queue {
         Refusal::DelayOutOfRange.unless(delay_ms <= MAX_DELAY_MS)?;
         message.check_body(max_bytes)
     }
+}
+
+/// Whether two messages go to the same lane at the same time. One with a unique key may replace the other.
+fn have_same_fate(message: &NewMessage, next: &NewMessage) -> bool {
+    message.priority == next.priority
+        && message.tenant == next.tenant
+        && message.group == next.group
+        && message.delay_ms == next.delay_ms
+        && message.deliver_at == next.deliver_at
+        && message.is_half == next.is_half
+        && next.unique_key.is_empty()
 }

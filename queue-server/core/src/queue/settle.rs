@@ -4,9 +4,12 @@
 //! A receipt is valid while the timestamp of the log entry is before the deadline of its lease,
 //! regardless of ticks. After the deadline, only `SettleAction::AckLate` can still ack the message,
 //! because it can find the message by its id.
+//!
+//! Consecutive settlements that do the same to a run of leases are applied in one step.
 
 use tercet_machine::{Context, Rows, TimestampMs};
 
+use crate::collections::packed_map::narrow;
 use crate::commands::command::{SettleAction, Settlement};
 use crate::limits::{MAX_DELAY_MS, MAX_LEASE_MS, MIN_LAST_LEASE_MS};
 use crate::model::attempts::DeliveryAttempts;
@@ -17,74 +20,88 @@ use crate::model::position::lane_of;
 use crate::model::queue_kind::QueueKind;
 use crate::model::refusal::Refusal;
 use crate::model::reply::Reply;
-use crate::parts::in_flight::Lease;
+use crate::parts::in_flight::{Lease, LeaseRun};
+use crate::parts::ready::message_index::IndexedRun;
 use crate::parts::waiting::parked::Parking;
 use crate::queue::state::Queue;
 
 impl Queue {
-    /// Retains or erases an acked message, which is neither ready nor leased any more.
-    fn finish_ack(&mut self, context: &Context, seq: u64, rows: &mut Rows) {
-        let id = self.index.id(seq);
-        let is_retained = self.try_retain(seq);
-        if is_retained {
-            self.release_unique_key(id, rows);
-        } else {
-            self.erase(seq, rows);
+    /// Retains or erases acked messages, which are neither ready nor leased any more.
+    fn finish_ack(&mut self, context: &Context, run: IndexedRun, rows: &mut Rows) {
+        let may_retain = self.definition.attributes.rewind_s > 0;
+        if !may_retain {
+            self.erase_run(run, rows);
         }
-        let event = NewEvent::new(context.now, id, EventKind::Acked, u64::from(is_retained));
-        self.record_event(event, rows);
+
+        for (seq, id) in run.positions().zip(run.ids()) {
+            let is_retained = may_retain && self.retain_or_erase(seq, rows);
+            let event = NewEvent::new(context.now, id, EventKind::Acked, u64::from(is_retained));
+            self.record_event(event, rows);
+        }
+
         if matches!(self.kind, QueueKind::Pushed { .. }) {
             self.counters.failing = None;
         }
-        self.count_departures(Departure::Acked, 1, context.now);
+        self.count_departures(Departure::Acked, run.count, context.now);
     }
 
-    /// Keeps an acked message for a rewind. Returns false if it has to be erased.
-    fn try_retain(&mut self, seq: u64) -> bool {
+    /// Keeps an acked message for a rewind, if that is possible. Returns whether it is.
+    fn retain_or_erase(&mut self, seq: u64, rows: &mut Rows) -> bool {
         let lane = lane_of(seq);
-        self.definition.attributes.rewind_s > 0
-            && !self.lanes.blocks_deferred_lane(lane)
-            && self.retained.add(seq, self.lanes.floor(lane))
+        let is_retained = !self.lanes.blocks_deferred_lane(lane)
+            && self.retained.add(seq, self.lanes.floor(lane));
+        if is_retained {
+            self.release_unique_key(self.index.id(seq), rows);
+        } else {
+            self.erase(seq, rows);
+        }
+        is_retained
     }
 
-    /// Replaces a lease by one with another deadline.
-    pub(crate) fn set_lease(
+    /// Replaces the leases of `messages` by ones with another deadline.
+    pub(super) fn set_deadlines(
         &mut self,
         context: &Context,
-        receipt: DeliveryNumber,
-        lease: Lease,
+        leases: LeaseRun,
+        messages: IndexedRun,
         rows: &mut Rows,
     ) {
-        self.put_lease(receipt, lease);
-        let id = self.index.id(lease.seq);
-        self.record_event(
-            NewEvent::new(context.now, id, EventKind::Extended, lease.deadline.0),
-            rows,
-        );
+        self.put_leases(leases);
+        for id in messages.ids() {
+            self.record_event(
+                NewEvent::new(context.now, id, EventKind::Extended, leases.first.deadline.0),
+                rows,
+            );
+        }
     }
 
+    /// Each message gets a backoff of its own, so the run ends here.
     fn release(
         &mut self,
         context: &Context,
-        (receipt, lease): (DeliveryNumber, Lease),
+        mut leases: LeaseRun,
         delay_ms: u64,
         failed: bool,
         rows: &mut Rows,
     ) {
-        let attempts = if failed { lease.attempts.fail() } else { lease.attempts };
         if failed {
-            self.record_push_failure(context.now);
+            leases.first.attempts = leases.first.attempts.fail();
         }
-        let lease = Lease { attempts, ..lease };
-        // A consumer's own delay takes precedence.
-        let delay_ms =
-            if failed && delay_ms == 0 { self.backoff_ms(context, &lease) } else { delay_ms };
         let kind = if failed { EventKind::Failed } else { EventKind::Released };
-        self.record_event(
-            NewEvent::new(context.now, self.index.id(lease.seq), kind, delay_ms),
-            rows,
-        );
-        self.requeue(context, receipt, lease, delay_ms, rows);
+
+        for (receipt, lease) in leases.iter() {
+            if failed {
+                self.record_push_failure(context.now);
+            }
+            // A consumer's own delay takes precedence.
+            let delay_ms =
+                if failed && delay_ms == 0 { self.backoff_ms(context, &lease) } else { delay_ms };
+            self.record_event(
+                NewEvent::new(context.now, self.index.id(lease.seq), kind, delay_ms),
+                rows,
+            );
+            self.requeue(context, receipt, lease, delay_ms, rows);
+        }
     }
 
     /// How long the message of a failed delivery waits. One that has used up its attempts does not.
@@ -117,7 +134,7 @@ impl Queue {
         receipt: DeliveryNumber,
         rows: &mut Rows,
     ) {
-        let Some(lease) = self.leases.get(receipt).copied() else { return };
+        let Some(lease) = self.leases.get(receipt) else { return };
         let id = self.index.id(lease.seq);
         self.record_event(NewEvent::new(context.now, id, EventKind::LeaseEnded, receipt.0), rows);
         let lease = Lease { attempts: lease.attempts.fail(), ..lease };
@@ -180,72 +197,105 @@ impl Queue {
         }
 
         let mut results = Vec::with_capacity(settlements.len());
-        for settlement in settlements {
-            let may_arrive = awaited_below.is_some_and(|number| settlement.receipt < number);
-            results.push(match self.settle_one(context, *settlement, rows) {
+        while let Some(rest @ [next, ..]) = settlements.get(results.len()..) {
+            let (result, count) = if matches!(next.action, SettleAction::SetLease(ms) if ms > MAX_LEASE_MS)
+            {
+                (Err(Refusal::LeaseOutOfRange), 1)
+            } else if let Some((leases, messages)) = self.first_valid_run(rest, context.now) {
+                (self.settle_run(context, leases, messages, next.action, rows), leases.count)
+            } else {
+                (self.settle_late(context, *next, rows), 1)
+            };
+
+            let may_arrive = awaited_below.is_some_and(|number| next.receipt < number);
+            let refusal = match result {
                 // A consumer takes a missing message for deleted.
                 Err(Refusal::MessageMissing) if may_arrive => Some(Refusal::QueueMigrating),
                 result => result.err(),
-            });
+            };
+            results.extend(std::iter::repeat_n(refusal, narrow(count)));
         }
+
         Ok(match extended_to {
             Some(deadline) => Reply::Extended { deadline, results },
             None => Reply::Settled { results },
         })
     }
 
-    fn settle_one(
+    /// The run of leases to which the first settlements do the same, and its messages. Returns `None` if the first
+    /// receipt is not valid.
+    fn first_valid_run(
+        &self,
+        settlements: &[Settlement],
+        now: TimestampMs,
+    ) -> Option<(LeaseRun, IndexedRun)> {
+        let first = settlements.first()?;
+        let leases = self.leases.run_from(first.receipt)?;
+        if leases.first.is_in_transit || leases.first.deadline <= now {
+            return None;
+        }
+
+        let messages = self.index.run_at(leases.first.seq, leases.count);
+        let matching =
+            settlements.iter().zip(0..messages.count).take_while(|(settlement, steps)| {
+                settlement.action == first.action
+                    && settlement.receipt == first.receipt.plus(*steps)
+                    && settlement.message.is_none_or(|id| id == messages.id.plus(*steps))
+            });
+
+        match matching.count() as u64 {
+            0 => None,
+            count => Some((LeaseRun { count, ..leases }, IndexedRun { count, ..messages })),
+        }
+    }
+
+    /// Refuses: `LeaseTooLong`.
+    fn settle_run(
         &mut self,
         context: &Context,
-        settlement: Settlement,
+        mut leases: LeaseRun,
+        messages: IndexedRun,
+        action: SettleAction,
         rows: &mut Rows,
     ) -> Result<(), Refusal> {
-        let Settlement { receipt, message, action } = settlement;
-        if let SettleAction::SetLease(lease_ms) = action {
-            Refusal::LeaseOutOfRange.unless(lease_ms <= MAX_LEASE_MS)?;
-        }
-        let is_of_message = |lease: &Lease| message.is_none_or(|id| self.index.id(lease.seq) == id);
-        let lease = self.leases.get_valid(receipt, context.now).copied();
-        let Some(lease) = lease.filter(is_of_message) else {
-            return self.settle_late(context, settlement, rows);
-        };
         match action {
             SettleAction::Ack | SettleAction::AckLate => {
-                self.end_lease(receipt);
-                self.finish_ack(context, lease.seq, rows);
+                self.end_leases(leases);
+                self.finish_ack(context, messages, rows);
             }
             SettleAction::SetLease(0) => {
                 // Many workers fail a job in this way. But a worker that shuts down also hands back
                 // what it has prefetched, so the first time is no failure.
                 let is_failure = self.definition.attributes.backoff_in_effect().min_ms > 0
-                    && lease.attempts.was_released_before();
-                self.release(context, (receipt, lease), 0, is_failure, rows);
+                    && leases.first.attempts.was_released_before();
+                self.release(context, leases, 0, is_failure, rows);
             }
             SettleAction::SetLease(lease_ms) | SettleAction::Extend(lease_ms) => {
-                let lease = lease.with_deadline(context.now.plus(lease_ms));
-                let is_unlimited = matches!(action, SettleAction::Extend(_));
-                Refusal::LeaseTooLong
-                    .unless(is_unlimited || u64::from(lease.length_ms) <= MAX_LEASE_MS)?;
-                self.set_lease(context, receipt, lease, rows);
+                leases.first = leases.first.with_deadline(context.now.plus(lease_ms));
+                let is_limited = matches!(action, SettleAction::SetLease(_));
+                if is_limited && u64::from(leases.first.length_ms) > MAX_LEASE_MS {
+                    return Err(Refusal::LeaseTooLong);
+                }
+
+                self.set_deadlines(context, leases, messages, rows);
             }
             SettleAction::Release { delay_ms, failed } => {
-                self.release(context, (receipt, lease), delay_ms, failed, rows);
+                self.release(context, leases, delay_ms, failed, rows);
             }
             SettleAction::Reject => {
-                let attempts = DeliveryAttempts {
-                    is_rejected: self.kind != QueueKind::Named,
-                    ..lease.attempts
-                };
-                self.release(context, (receipt, Lease { attempts, ..lease }), 0, true, rows);
+                leases.first.attempts.is_rejected = self.kind != QueueKind::Named;
+                self.release(context, leases, 0, true, rows);
             }
             SettleAction::Return => {
-                let id = self.index.id(lease.seq);
-                self.record_event(NewEvent::new(context.now, id, EventKind::Released, 0), rows);
-                self.end_lease(receipt);
-                // No dead-letter check is needed: the message returns to the attempts that it had
+                self.end_leases(leases);
+
+                // No dead-letter check is needed: a message returns to the attempts that it had
                 // while it was visible.
-                let attempts = lease.attempts.undo_receive();
-                self.make_visible(lease.seq, attempts, None, context.now, rows);
+                let attempts = leases.first.attempts.undo_receive();
+                for (seq, id) in messages.positions().zip(messages.ids()) {
+                    self.record_event(NewEvent::new(context.now, id, EventKind::Released, 0), rows);
+                    self.make_visible(seq, attempts, None, context.now, rows);
+                }
             }
         }
         Ok(())
@@ -278,7 +328,7 @@ impl Queue {
         } else {
             self.take_unleased(seq, rows);
         }
-        self.finish_ack(context, seq, rows);
+        self.finish_ack(context, self.index.run_at(seq, 1), rows);
         Ok(())
     }
 }

@@ -13,8 +13,11 @@
 //! ready and was not *dropped* by a purge or the retention. To *erase* a message is to delete its
 //! row and body.
 
+use std::slice;
+
 use tercet_machine::{Count as _, Layout, Rows, TimestampMs};
 
+use crate::collections::run_map::MessageRun;
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::departure::Departure;
 use crate::model::event::{EventKind, NewEvent};
@@ -27,10 +30,10 @@ use crate::parts::attempts::Attempts;
 use crate::parts::dedup::store::{Dedup, DedupSummary};
 use crate::parts::event_log::EventLog;
 use crate::parts::half_messages::HalfMessages;
-use crate::parts::in_flight::{Lease, Leases};
+use crate::parts::in_flight::{Lease, LeaseRun, Leases};
 use crate::parts::ready::lane::LaneName;
 use crate::parts::ready::lanes::Lanes;
-use crate::parts::ready::message_index::{MessageIndex, RemovedMessage};
+use crate::parts::ready::message_index::{IndexedRun, MessageIndex};
 use crate::parts::retained::RetainedMessages;
 use crate::parts::schedules::Schedules;
 use crate::parts::throttle::{Throttle, ThrottleSummary};
@@ -279,33 +282,41 @@ impl Queue {
     /// Invariant: the caller has checked the limits on lanes.
     pub(crate) fn append(&mut self, row: &MessageRow, rows: &mut Rows) -> u64 {
         let lane = self.get_or_create_lane_for(row);
-        self.append_to(lane, row, rows)
+        let is_packed = false;
+        self.append_run(lane, slice::from_ref(row), is_packed, rows)
     }
 
     /// As [`Self::append`], but ahead of a deferred lane that is paused.
     pub(crate) fn append_migrated(&mut self, row: &MessageRow, rows: &mut Rows) -> u64 {
         let lane = self.get_or_create_lane(&self.lanes.lane_for_migrated(self.lanes.name_of(row)));
-        self.append_to(lane, row, rows)
-    }
-
-    fn append_to(&mut self, lane: u32, row: &MessageRow, rows: &mut Rows) -> u64 {
-        self.counters.has_expired_arrivals |= row.has_expired_before();
-        let seq = self.lanes.append(lane, row.enqueued);
-        rows.encode_new(&keys::message(self.id, seq), row);
         let is_packed = false;
-        self.index.append(seq, row.id, is_packed);
-        self.claim_unique_key(row, HolderPlace::Position(seq), rows);
-        seq
+        self.append_run(lane, slice::from_ref(row), is_packed, rows)
     }
 
-    /// As [`Self::append`], for a message that has nothing but a body. It shares its row with its
-    /// neighbours, see `packed_messages`.
-    pub(crate) fn append_packed(&mut self, row: &MessageRow, rows: &mut Rows) -> u64 {
-        let seq = self.lanes.append(DEFAULT_LANE, row.enqueued);
-        self.open_pack.append(self.id, seq, row, rows);
-        let is_packed = true;
-        self.index.append(seq, row.id, is_packed);
-        seq
+    /// Appends messages with consecutive ids that were enqueued together. Returns the position of the first.
+    /// Packed ones share their rows, see `packed_messages`.
+    pub(super) fn append_run(
+        &mut self,
+        lane: u32,
+        run: &[MessageRow],
+        is_packed: bool,
+        rows: &mut Rows,
+    ) -> u64 {
+        let first = run.first().expect("a run has a message");
+        let count = run.len() as u64;
+        let first_seq = self.lanes.append(lane, count, first.enqueued);
+        self.index.append(first_seq, MessageRun { id: first.id, count }, is_packed);
+
+        for (row, seq) in run.iter().zip(first_seq..) {
+            if is_packed {
+                self.open_pack.append(self.id, seq, row, rows);
+            } else {
+                self.counters.has_expired_arrivals |= row.has_expired_before();
+                rows.encode_new(&keys::message(self.id, seq), row);
+                self.claim_unique_key(row, HolderPlace::Position(seq), rows);
+            }
+        }
+        first_seq
     }
 
     /// The row of the message at `seq`. A packed message is still returned after it was removed,
@@ -323,34 +334,54 @@ impl Queue {
         pack.ok()?.message(seq)
     }
 
-    /// Adds a lease, or replaces that of the same delivery.
+    /// As [`Self::put_leases`], for one.
     pub(crate) fn put_lease(&mut self, delivery: DeliveryNumber, lease: Lease) {
-        let was_held = self.leases.put(delivery, lease).is_some_and(|before| !before.is_in_transit);
-        if was_held == lease.is_in_transit {
-            self.count_in_flight(lease.seq, !was_held);
+        self.put_leases(LeaseRun::single(delivery, lease));
+    }
+
+    /// Adds leases, or replaces those of the same deliveries.
+    pub(super) fn put_leases(&mut self, run: LeaseRun) {
+        let was_held = self.leases.put(run).is_some_and(|before| !before.is_in_transit);
+        if was_held == run.first.is_in_transit {
+            self.count_in_flight(run, !was_held);
         }
     }
 
-    /// Adds the lease of a message that is not ready any more.
+    /// As [`Self::start_leases`], for one.
     pub(crate) fn start_lease(&mut self, delivery: DeliveryNumber, lease: Lease) {
-        self.put_lease(delivery, lease);
-        if lease.attempts.received > 1 {
-            self.attempts.set_redelivered(lease.seq, self.index.id(lease.seq), true);
-        }
-        if self.is_in_batch_lane(lease.seq) {
-            self.leases.add_to_batch(delivery);
+        self.start_leases(LeaseRun::single(delivery, lease));
+    }
+
+    /// Adds the leases of messages that are not ready any more.
+    pub(crate) fn start_leases(&mut self, run: LeaseRun) {
+        self.put_leases(run);
+        self.track_redeliveries(run, true);
+        if self.is_in_batch_lane(run.first.seq) {
+            self.leases.add_to_batch(run);
         }
     }
 
-    /// Ends a lease. The caller decides what happens to the message.
+    /// As [`Self::end_leases`], for one that may have ended already.
     pub(crate) fn end_lease(&mut self, delivery: DeliveryNumber) {
-        if let Some(lease) = self.leases.remove(delivery) {
-            if !lease.is_in_transit {
-                self.count_in_flight(lease.seq, false);
-            }
-            self.lanes.end_lease(lease.seq);
-            if lease.attempts.received > 1 {
-                self.attempts.set_redelivered(lease.seq, self.index.id(lease.seq), false);
+        if let Some(lease) = self.leases.get(delivery) {
+            self.end_leases(LeaseRun::single(delivery, lease));
+        }
+    }
+
+    /// Ends leases. The caller decides what happens to their messages.
+    pub(super) fn end_leases(&mut self, run: LeaseRun) {
+        self.leases.remove(run);
+        if !run.first.is_in_transit {
+            self.count_in_flight(run, false);
+        }
+        self.lanes.end_leases(run.first.seq, run.count);
+        self.track_redeliveries(run, false);
+    }
+
+    fn track_redeliveries(&mut self, run: LeaseRun, is_in_flight: bool) {
+        if run.first.attempts.received > 1 {
+            for (_, lease) in run.iter() {
+                self.attempts.set_redelivered(lease.seq, self.index.id(lease.seq), is_in_flight);
             }
         }
     }
@@ -408,13 +439,19 @@ impl Queue {
 
     /// Removes a message that is neither ready, leased nor parked, with its body.
     pub(crate) fn erase(&mut self, seq: u64, rows: &mut Rows) {
-        let id = self.remove_without_body(seq, rows);
-        rows.drop_body(id.body());
+        self.take_attempts(seq, rows);
+        self.erase_run(self.index.run_at(seq, 1), rows);
+    }
+
+    /// As [`Self::erase`], for messages that have no stored attempts.
+    pub(super) fn erase_run(&mut self, run: IndexedRun, rows: &mut Rows) {
+        self.remove_run(run, rows);
+        run.ids().for_each(|id| rows.drop_body(id.body()));
     }
 
     /// Ends a lease and removes its message.
     pub(crate) fn erase_leased(&mut self, delivery: DeliveryNumber, rows: &mut Rows) {
-        let Some(lease) = self.leases.get(delivery).copied() else { return };
+        let Some(lease) = self.leases.get(delivery) else { return };
         self.end_lease(delivery);
         // The body of a message in transit was dropped when it left, and must not be dropped again:
         // the message may have arrived in another queue of this shard since, with the same id.
@@ -426,18 +463,24 @@ impl Queue {
     }
 
     /// As [`Self::erase`], but the body stays.
-    pub(crate) fn remove_without_body(&mut self, seq: u64, rows: &mut Rows) -> MessageId {
+    pub(crate) fn remove_without_body(&mut self, seq: u64, rows: &mut Rows) {
         self.take_attempts(seq, rows);
-        if !self.index.is_packed(seq) {
-            rows.remove(&keys::message(self.id, seq));
+        self.remove_run(self.index.run_at(seq, 1), rows);
+    }
+
+    fn remove_run(&mut self, run: IndexedRun, rows: &mut Rows) {
+        for ((seq, is_packed), id) in self.index.are_packed(run.positions()).zip(run.ids()) {
+            // A packed message has neither a row of its own nor a unique key.
+            if !is_packed {
+                rows.remove(&keys::message(self.id, seq));
+                self.unique_keys.release(self.id, id, rows);
+            }
         }
-        self.lanes.remove_message(seq);
-        let RemovedMessage { id, packs } = self.index.remove(seq);
-        for pack in packs {
+
+        self.lanes.remove_messages(run.seq, run.count);
+        for pack in self.index.remove(run) {
             self.open_pack.delete(self.id, pack, rows);
         }
-        self.release_unique_key(id, rows);
-        id
     }
 
     /// Deletes the body and the unique key of a message that has no position.

@@ -122,7 +122,7 @@ impl Queue {
         let set_back = SetBack::new(now, set_back_ms);
         // The deadline of a message in transit does not depend on when it left.
         let leases = self.leases.iter().filter(|(_, lease)| !lease.is_in_transit);
-        for (delivery, lease) in leases.map(|(it, lease)| (it, *lease)).collect::<Vec<_>>() {
+        for (delivery, lease) in leases.collect::<Vec<_>>() {
             self.put_lease(delivery, Lease { deadline: set_back.correct(lease.deadline), ..lease });
         }
         let half_messages = self.half_messages.iter_from(MessageId(0));

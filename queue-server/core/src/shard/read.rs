@@ -307,23 +307,24 @@ impl QueueMachine {
         seqs: &[u64],
     ) -> Result<Vec<Option<MessageRow>>, StoreFailure> {
         let Some(queue) = self.queues.get(&queue) else { return Ok(vec![None; seqs.len()]) };
-        let is_packed = |seq: &u64| queue.index.is_packed(*seq);
-        let share_a_row = |seq: &u64, next_seq: &u64| {
-            pack_of(*seq) == pack_of(*next_seq) && is_packed(seq) && is_packed(next_seq)
-        };
-        let key = |seq: &u64| match is_packed(seq) {
-            true => keys::pack(queue.id, pack_of(*seq)),
-            false => Key::copy_from_slice(&keys::message(queue.id, *seq)),
-        };
-        let seqs_by_row: Vec<&[u64]> = seqs.chunk_by(share_a_row).collect();
-        let keys: Vec<Key> = seqs_by_row.iter().filter_map(|seqs| seqs.first().map(key)).collect();
+        let places: Vec<(u64, bool)> = queue.index.are_packed(seqs.iter().copied()).collect();
+        let by_row = places.chunk_by(|(seq, is_packed), (next, is_next_packed)| {
+            pack_of(*seq) == pack_of(*next) && *is_packed && *is_next_packed
+        });
+        let keys =
+            by_row.clone().filter_map(<[_]>::first).map(|(seq, is_packed)| match is_packed {
+                true => keys::pack(queue.id, pack_of(*seq)),
+                false => Key::copy_from_slice(&keys::message(queue.id, *seq)),
+            });
+        let keys: Vec<Key> = keys.collect();
+
         let mut messages = Vec::with_capacity(seqs.len());
-        for ((seqs, key), value) in seqs_by_row.iter().zip(&keys).zip(rows.get_many(&keys)?) {
+        for ((places, key), value) in by_row.zip(&keys).zip(rows.get_many(&keys)?) {
             let damaged = |error| row_error(key, error);
-            if seqs.iter().all(is_packed) {
+            if matches!(places, [(_, true), ..]) {
                 let pack = value.map(|value| MessagePack::from_bytes(&value)).transpose();
                 let pack = pack.map_err(damaged)?;
-                messages.extend(seqs.iter().map(|seq| pack.as_ref()?.message(*seq)));
+                messages.extend(places.iter().map(|(seq, _)| pack.as_ref()?.message(*seq)));
             } else {
                 let row = value.map(|value| MessageRow::from_bytes(&value)).transpose();
                 messages.push(row.map_err(damaged)?);

@@ -116,8 +116,7 @@ impl QueueMachine {
                 let leases = queue.leases.iter().filter(|(_, lease)| {
                     lease.is_in_transit && peer.is_none_or(|peer| peer.0 == lease.length_ms)
                 });
-                for (delivery, lease) in leases.map(|(it, lease)| (it, *lease)).collect::<Vec<_>>()
-                {
+                for (delivery, lease) in leases.collect::<Vec<_>>() {
                     let length_ms = DOUBTFUL_TRANSIT_MS;
                     let deadline = context.now.plus(length_ms.into());
                     queue.put_lease(delivery, Lease { deadline, length_ms, ..lease });

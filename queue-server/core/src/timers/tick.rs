@@ -229,7 +229,7 @@ impl Queue {
     ) -> WorkOutcome {
         let now = context.now;
         let lease = self.leases.get(delivery).filter(|it| it.seq == seq && it.deadline <= now);
-        let Some(&lease) = lease else { return WorkOutcome::NotDue };
+        let Some(lease) = lease else { return WorkOutcome::NotDue };
         let expiry = self.expiry(row.enqueued);
         if lease.is_in_transit {
             let deadline = self.transit_deadline(row.enqueued);

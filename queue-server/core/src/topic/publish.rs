@@ -298,7 +298,7 @@ impl QueueMachine {
                 MessageRow { id, body_bytes: queue.count_sent_bytes(&body, sealed_size), ..row };
             row.keep_body(body, rows);
             let event = NewEvent::new(context.now, id, EventKind::Sent, 0);
-            let seq = queue.enqueue(row.clone(), None, event, rows);
+            let seq = queue.enqueue(&mut [row.clone()], None, event, rows);
             Some(WaitingMessage { seq, row, body: None })
         })?
     }

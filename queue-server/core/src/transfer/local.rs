@@ -319,6 +319,6 @@ impl Queue {
             self.remember_result(key, FirstResult::Message(accepted), now, rows);
         }
         let event = NewEvent::new(now, id, EventKind::Arrived, 0).with_other(source);
-        self.enqueue(row, None, event, rows);
+        self.enqueue(&mut [row], None, event, rows);
     }
 }

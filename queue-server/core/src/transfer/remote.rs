@@ -153,7 +153,7 @@ impl Queue {
     }
 
     fn transit_lease(&self, source: TransferSource) -> Option<Lease> {
-        self.leases.get(source.delivery).copied().filter(|lease| lease.is_in_transit)
+        self.leases.get(source.delivery).filter(|lease| lease.is_in_transit)
     }
 
     fn finish_transfer(&mut self, context: &Context, source: TransferSource, rows: &mut Rows) {

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use proptest::prelude::{ProptestConfig, any, proptest};
+use proptest::prelude::{ProptestConfig, Strategy as _, any, proptest};
 use tercet_machine::{
     EntryWriter, FeatureLevel, Layout as _, LogIndex, Machine, MemoryStore, RequestId, TimestampMs,
 };
@@ -20,7 +20,7 @@ use tercet_queue_core::{
     TopicAttributes, TopicCommand, TopicId, TransactionPolicy,
 };
 
-use crate::random_steps::{DEAD_LETTERS, NAMES, ORDINARY_QUEUES, Step, TAGS, steps};
+use crate::random_steps::{DEAD_LETTERS, NAMES, ORDINARY_QUEUES, Step, TAGS, batch_steps, steps};
 use crate::reference_model::{Message, Model, Queue, Role, State};
 use crate::test_shard::{SHARD, TestShard, message, with_dead_letter_queue};
 use crate::topics::{
@@ -223,7 +223,7 @@ impl History {
                     (history.id(at), IdempotencyKey::of(key), messages.clone());
                 (history.run(Command::SendWithKey { queue, key, messages }), expected)
             }),
-            Step::Settle(pick, action) => self.settle(*pick, *action),
+            Step::Settle(picks) => self.settle(picks),
             Step::Confirm(name, picks, is_commit) => self.with_queue(*name, |history, at| {
                 let picked = |pick: &usize| {
                     history.half_messages.iter().rev().nth(*pick).copied().unwrap_or_default()
@@ -271,17 +271,23 @@ impl History {
         }
     }
 
-    fn settle(&mut self, pick: usize, action: SettleAction) {
-        let Some((receipt, message)) = self.receipts.iter().rev().nth(pick).copied() else {
-            return;
-        };
-        let issued_receipt =
-            |queue: &Queue| u64::from(queue.id.0) == receipt.0 >> 44 && !queue.is_deleted;
-        let Some(at) = self.model.queues.iter().position(issued_receipt) else { return };
-        let settlement = Settlement { receipt, message: Some(message), action };
-        let reply = self.run(Command::Settle { queue: self.id(at), settlements: vec![settlement] });
-        let results = vec![self.model.settle(at, settlement, self.test.now).err()];
-        assert_eq!(reply, Reply::Settled { results }, "{settlement:?}");
+    fn settle(&mut self, picks: &[(usize, SettleAction)]) {
+        let mut settlements = Vec::new();
+        for &(pick, action) in picks {
+            if let Some(&(receipt, message)) = self.receipts.iter().rev().nth(pick) {
+                settlements.push(Settlement { receipt, message: Some(message), action });
+            }
+        }
+
+        let Some(issuer) = settlements.first().map(|first| first.receipt.0 >> 44) else { return };
+        settlements.retain(|settlement| settlement.receipt.0 >> 44 == issuer);
+        let is_issuer = |queue: &Queue| u64::from(queue.id.0) == issuer && !queue.is_deleted;
+        let Some(at) = self.model.queues.iter().position(is_issuer) else { return };
+
+        let reply =
+            self.run(Command::Settle { queue: self.id(at), settlements: settlements.clone() });
+        let results = settlements.iter().map(|it| self.model.settle(at, *it, self.test.now).err());
+        assert_eq!(reply, Reply::Settled { results: results.collect() }, "{settlements:?}");
     }
 
     /// Publishes one message for each index into `TAGS`. The model adds a copy to the queue of each
@@ -666,6 +672,21 @@ const CASES: u32 = if cfg!(feature = "slow") { 80 } else { 4 };
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: CASES, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn batches_agree_with_a_model_that_treats_each_message_alone(
+        steps in proptest::sample::select(vec![0, 2, 3]).prop_flat_map(batch_steps),
+        starts_near_page_end in proptest::bool::weighted(0.2),
+    ) {
+        let mut history = History::new();
+        if starts_near_page_end {
+            history.fill_a_page();
+        }
+        for step in &steps {
+            history.step(step);
+        }
+        history.tick();
+    }
 
     #[test]
     fn random_histories_agree_with_the_reference_model(steps in steps(), starts_near_page_end in any::<bool>()) {

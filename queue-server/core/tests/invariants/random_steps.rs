@@ -31,8 +31,8 @@ pub(crate) enum Step {
     Configure(usize, bool, bool, u32),
     Send(usize, Vec<NewMessage>),
     SendWithKey(usize, &'static str, Vec<NewMessage>),
-    /// Settles a delivery in the queue that made it.
-    Settle(usize, SettleAction),
+    /// Settles deliveries with one command, in the queue that made the first.
+    Settle(Vec<(usize, SettleAction)>),
     /// Publishes one message for each index into [`TAGS`].
     Publish(Vec<usize>),
     /// The queue, the number of messages, and the lease in milliseconds.
@@ -104,7 +104,7 @@ fn consumer_steps() -> impl Strategy<Value = Step> {
     let actions = [SettleAction::Ack, SettleAction::AckLate, SettleAction::AckLate];
     let actions = select([&actions[..], &[0, 5_000].map(SettleAction::SetLease)].concat());
     prop_oneof![
-        8 => (0_usize..6, actions).prop_map(|(pick, action)| Step::Settle(pick, action)),
+        8 => (0_usize..6, actions).prop_map(|(pick, action)| Step::Settle(vec![(pick, action)])),
         3 => (queue.clone(), 1_u32..5).prop_map(|(queue, count)| Step::Receive(queue, count, 0)),
         16 => (queue.clone(), 1_u32..5, lease.clone()).prop_map(|(q, count, lease)| Step::Receive(q, count, lease)),
         10 => (queue.clone(), proptest::collection::vec(0_usize..12, 1..4)).prop_map(|(q, picks)| Step::Ack(q, picks)),
@@ -176,4 +176,27 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
         22 => time_steps(),
     ];
     proptest::collection::vec(step, 1..90)
+}
+
+/// Large sends, receives and settlements in one queue. Each has a few parts, whose messages share their fate.
+pub(crate) fn batch_steps(queue: usize) -> impl Strategy<Value = Vec<Step>> {
+    let message = prop_oneof![Just(crate::test_shard::message("x", 0)), messages()];
+    let sent = (message, 1_usize..40).prop_map(|(message, count)| vec![message; count]);
+
+    let lease_changes = [0, 5_000].map(SettleAction::SetLease);
+    let action = select([[SettleAction::Ack, SettleAction::AckLate], lease_changes].concat());
+    let settled = (0_usize..30, 1_usize..40, action).prop_map(|(last, count, action)| {
+        (last..last + count).rev().map(|pick| (pick, action)).collect::<Vec<_>>()
+    });
+
+    let lease = select(vec![0_u64, 1_000, 5_000, 90_000]);
+    let step = prop_oneof![
+        4 => proptest::collection::vec(sent, 1..4).prop_map(move |parts| Step::Send(queue, parts.concat())),
+        6 => (1_u32..=128, lease).prop_map(move |(count, lease)| Step::Receive(queue, count, lease)),
+        8 => proptest::collection::vec(settled, 1..4).prop_map(|parts| Step::Settle(parts.concat())),
+        1 => select(vec![0, 20]).prop_map(move |rewind_s| Step::SetRewind(queue, rewind_s)),
+        2 => consumer_steps(),
+        4 => time_steps(),
+    ];
+    proptest::collection::vec(step, 10..40)
 }

@@ -236,15 +236,15 @@ impl QueueLane {
         self.last_due = TimestampMs(0);
     }
 
-    /// Appends a visible message. Returns its position.
-    pub(crate) fn append(&mut self, enqueued: TimestampMs) -> u64 {
+    /// Appends visible messages. Returns the position of the first.
+    pub(crate) fn append(&mut self, count: u64, enqueued: TimestampMs) -> u64 {
         let seq = self.watermarks.next;
-        self.watermarks.next = seq.saturating_add(1);
+        self.watermarks.next = seq.saturating_add(count);
         if self.visible == 0 && self.leased == 0 {
             self.watermarks.oldest = Some(OldestMessage { seq, enqueued });
         }
-        self.stored = self.stored.saturating_add(1);
-        self.visible = self.visible.saturating_add(1);
+        self.stored = self.stored.saturating_add(count);
+        self.visible = self.visible.saturating_add(count);
         seq
     }
 }

@@ -353,9 +353,9 @@ impl Lanes {
         }
     }
 
-    /// Appends a visible message to a lane. Returns its position.
-    pub(crate) fn append(&mut self, lane: u32, enqueued: TimestampMs) -> u64 {
-        self.change(lane, |lane| lane.append(enqueued)).unwrap_or_default()
+    /// Appends visible messages to a lane. Returns the position of the first.
+    pub(crate) fn append(&mut self, lane: u32, count: u64, enqueued: TimestampMs) -> u64 {
+        self.change(lane, |lane| lane.append(count, enqueued)).unwrap_or_default()
     }
 
     /// Marks `count` visible messages of a lane as leased, and sets its service time to `now`. With
@@ -424,9 +424,9 @@ impl Lanes {
         self.outdated_batches.remove(&lane);
     }
 
-    /// Counts the message at `seq` as no longer leased.
-    pub(crate) fn end_lease(&mut self, seq: u64) {
-        self.change(lane_of(seq), |lane| lane.leased.decrease(1));
+    /// Counts the `count` messages from `seq` on as no longer leased.
+    pub(crate) fn end_leases(&mut self, seq: u64, count: u64) {
+        self.change(lane_of(seq), |lane| lane.leased.decrease(count));
     }
 
     /// Counts the message at `seq`, which is neither ready nor leased, as parked.
@@ -497,10 +497,10 @@ impl Lanes {
         self.remove_if_empty(lane);
     }
 
-    /// Removes the message at `seq`, which is neither ready nor leased.
-    pub(crate) fn remove_message(&mut self, seq: u64) {
+    /// Removes the `count` messages from `seq` on, which are neither ready nor leased.
+    pub(crate) fn remove_messages(&mut self, seq: u64, count: u64) {
         let lane = lane_of(seq);
-        self.change(lane, |lane| lane.stored.decrease(1));
+        self.change(lane, |lane| lane.stored.decrease(count));
         self.remove_if_empty(lane);
     }
 

@@ -18,8 +18,9 @@
 //! in `lanes`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-use tercet_machine::{DecodeError, Key, Layout, Rows};
+use tercet_machine::{Count as _, DecodeError, Key, Layout, Rows};
 
 use crate::collections::packed_map::{PackedMap, narrow};
 use crate::collections::range_set::RangeSet;
@@ -92,12 +93,30 @@ impl Pages {
     }
 }
 
-/// A message that was removed from its position.
-pub(crate) struct RemovedMessage {
+/// Messages of one page with consecutive positions and ids. They are indexed, leased and removed in one step.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct IndexedRun {
+    /// The position of the first.
+    pub(crate) seq: u64,
+    /// The id of the first.
     pub(crate) id: MessageId,
-    /// The packs whose rows the caller has to delete. Empty unless this was the last message of its
-    /// page.
-    pub(crate) packs: Vec<u64>,
+    pub(crate) count: u64,
+}
+
+impl IndexedRun {
+    /// As much of a run that begins at `seq` as is in its first page.
+    fn new(seq: u64, run: MessageRun) -> Self {
+        let (_, page_end) = page_span(page_of(seq));
+        Self { seq, id: run.id, count: run.count.min(page_end.saturating_sub(seq)) }
+    }
+
+    pub(crate) const fn positions(self) -> Range<u64> {
+        self.seq..self.seq.saturating_add(self.count)
+    }
+
+    pub(crate) fn ids(self) -> impl Iterator<Item = MessageId> {
+        (0..self.count).map(move |steps| self.id.plus(steps))
+    }
 }
 
 /// The positions of one queue.
@@ -173,6 +192,12 @@ impl MessageIndex {
         id.unwrap_or_default()
     }
 
+    /// The message at `seq` and those that continue it, `max_count` at most. Invariant: there is one.
+    pub(crate) fn run_at(&self, seq: u64, max_count: u64) -> IndexedRun {
+        let run = self.ids.run_from(seq).expect("the position has a message");
+        IndexedRun::new(seq, MessageRun { count: run.count.min(max_count), ..run })
+    }
+
     /// The message that is or was at `seq`.
     pub(crate) fn find_id(&self, seq: u64) -> Option<MessageId> {
         self.ids.get(seq)
@@ -185,8 +210,28 @@ impl MessageIndex {
     }
 
     pub(crate) fn is_packed(&self, seq: u64) -> bool {
+        self.is_packed_with(self.pages.get(page_of(seq)).packing, seq)
+    }
+
+    /// Whether each of `seqs` is packed. Neighbours share the look-up of their page.
+    pub(crate) fn are_packed(
+        &self,
+        seqs: impl Iterator<Item = u64>,
+    ) -> impl Iterator<Item = (u64, bool)> {
+        let mut page = None;
+        let mut packing = Packing::None;
+        seqs.map(move |seq| {
+            if page != Some(page_of(seq)) {
+                page = Some(page_of(seq));
+                packing = self.pages.get(page_of(seq)).packing;
+            }
+            (seq, self.is_packed_with(packing, seq))
+        })
+    }
+
+    fn is_packed_with(&self, packing: Packing, seq: u64) -> bool {
         let page = page_of(seq);
-        match self.pages.get(page).packing {
+        match packing {
             Packing::None => false,
             Packing::All => true,
             Packing::Some => {
@@ -195,31 +240,44 @@ impl MessageIndex {
         }
     }
 
-    /// Adds a message at a new position and makes it ready.
-    pub(crate) fn append(&mut self, seq: u64, id: MessageId, is_packed: bool) {
-        self.ids.push(seq, MessageRun { id, count: 1 });
-        let page = page_of(seq);
-        self.dirty_ids.insert(page);
+    /// Adds messages at the new positions from `seq` on, and makes them ready.
+    pub(crate) fn append(&mut self, seq: u64, run: MessageRun, is_packed: bool) {
+        let end = seq.saturating_add(run.count);
+        self.ids.push(seq, run);
+        self.make_ready(seq, end);
+
+        for page in page_of(seq)..=page_of(end.saturating_sub(1)) {
+            let (from, to) = page_span(page);
+            self.add_to_page(
+                page,
+                offset(page, seq.max(from))..offset(page, end.min(to)),
+                is_packed,
+            );
+        }
+    }
+
+    fn add_to_page(&mut self, page: u64, offsets: Range<u16>, is_packed: bool) {
         let packing = if is_packed { Packing::All } else { Packing::None };
         let mut summary = self.pages.get(page);
         if summary.count == 0 {
             summary.packing = packing;
         }
-        summary.count = summary.count.saturating_add(1);
+        summary.count = summary.count.saturating_add(narrow(offsets.len() as u64));
+
         if summary.packing != packing {
             let were_packed = summary.packing == Packing::All;
             summary.packing = Packing::Some;
-            let offset = offset(page, seq);
             let bitmap = self
                 .bitmaps
                 .entry(page)
-                .or_insert_with(|| PackedBitmap::filled_before(offset, were_packed));
+                .or_insert_with(|| PackedBitmap::filled_before(offsets.start, were_packed));
             if is_packed {
-                bitmap.set(offset);
+                offsets.for_each(|offset| bitmap.set(offset));
             }
         }
+
         self.pages.put(page, summary);
-        self.make_ready(seq, seq.saturating_add(1));
+        self.dirty_ids.insert(page);
     }
 
     /// Makes the positions `start..end` of messages that were leased or retained ready again.
@@ -235,17 +293,20 @@ impl MessageIndex {
         seqs
     }
 
-    /// Removes a message that is not ready.
-    pub(crate) fn remove(&mut self, seq: u64) -> RemovedMessage {
-        let (id, page) = (self.id(seq), page_of(seq));
+    /// Removes messages that are not ready. If they were the last of their page, returns the packs whose
+    /// rows the caller has to delete.
+    pub(crate) fn remove(&mut self, run: IndexedRun) -> Vec<u64> {
+        let page = page_of(run.seq);
         let PageSummary { count, packing } = self.pages.get(page);
-        if count > 1 {
-            self.pages.put(page, PageSummary { count: count.saturating_sub(1), packing });
-            return RemovedMessage { id, packs: Vec::new() };
+        let mut left = u64::from(count);
+        left.decrease(run.count);
+        if left > 0 {
+            self.pages.put(page, PageSummary { count: narrow(left), packing });
+            return Vec::new();
         }
+
         self.pages.remove(page);
-        let packs = self.remove_page(page, packing);
-        RemovedMessage { id, packs }
+        self.remove_page(page, packing)
     }
 
     /// Forgets a page without messages. Returns its packs that have rows.

@@ -145,7 +145,7 @@ impl Throttle {
         self.in_flight.clear();
         for tenant in held {
             for subject in self.subjects_of(tenant) {
-                self.count_in_flight(subject, true);
+                self.count_in_flight(subject, 1, true);
             }
         }
     }
@@ -177,23 +177,23 @@ impl Throttle {
         is_limited.then_some(tenant).into_iter().chain([WHOLE_QUEUE])
     }
 
-    /// Counts a message as held by a consumer, or as no longer held.
-    pub(crate) fn count_in_flight(&mut self, subject: NameHash, is_held: bool) {
+    /// Counts messages as held by a consumer, or as no longer held.
+    pub(crate) fn count_in_flight(&mut self, subject: NameHash, messages: u64, is_held: bool) {
         let count = self.in_flight.entry(subject).or_default();
         if is_held {
-            *count = count.saturating_add(1);
+            *count = count.saturating_add(messages);
         } else {
-            count.decrease(1);
+            count.decrease(messages);
         }
         if *count == 0 {
             self.in_flight.remove(&subject);
         }
     }
 
-    /// Counts a delivery towards the rate of a subject.
-    pub(crate) fn count_delivery(&mut self, subject: NameHash, now: TimestampMs) {
+    /// Counts deliveries towards the rate of a subject.
+    pub(crate) fn count_deliveries(&mut self, subject: NameHash, count: u64, now: TimestampMs) {
         if self.limits_of(subject).rate.count > 0 {
-            self.change_window(subject, |window| window.add_delivery(now));
+            self.change_window(subject, |window| (0..count).for_each(|_| window.add_delivery(now)));
         }
     }
 
