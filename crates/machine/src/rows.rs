@@ -10,8 +10,8 @@
 //! applied. So `apply` never reads from the store: it cannot block on I/O or get an I/O error.
 //! Reading a row that the command did not declare is a bug, and panics.
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -153,10 +153,8 @@ pub struct Rows {
     declared_keys: DeclaredKeys,
     /// Rows that were written without being declared. There are usually few.
     written: BTreeMap<SortKey, WrittenRow>,
-    /// Deletions of bodies are committed before insertions, because a deleted body can be stored
-    /// again in the same batch.
-    dropped_bodies: BTreeSet<BodyRef>,
-    kept_bodies: BTreeMap<BodyRef, BodyChange>,
+    /// In the order in which they were made.
+    bodies: Vec<(BodyRef, BodyChange)>,
     /// Records for other shards. The host moves them to the outbox after each command.
     posts: Vec<(Destination, Bytes)>,
     /// Records for all streams to a shard. They follow those of `posts`.
@@ -399,19 +397,18 @@ impl Rows {
 
     /// Stores a message body. `body` must be a new number, unless a deleted body is stored again.
     pub fn keep_body(&mut self, body: BodyRef, bytes: Bytes) {
-        self.kept_bodies.insert(body, BodyChange::Keep(bytes));
+        self.bodies.push((body, BodyChange::Keep(bytes)));
     }
 
     /// As [`Self::keep_body`], but the bytes are stored once for all bodies with the same `content`.
     /// That number stands for these bytes for ever, and no body has it.
     pub fn share_body(&mut self, body: BodyRef, content: BodyRef, bytes: Bytes) {
-        self.kept_bodies.insert(body, BodyChange::Share(content, bytes));
+        self.bodies.push((body, BodyChange::Share(content, bytes)));
     }
 
     /// Deletes a body.
     pub fn drop_body(&mut self, body: BodyRef) {
-        self.kept_bodies.remove(&body);
-        self.dropped_bodies.insert(body);
+        self.bodies.push((body, BodyChange::Drop));
     }
 
     /// Sends a record to another shard. It is kept in the outbox until the target has applied it.
@@ -458,11 +455,9 @@ impl Rows {
         self.written.iter().filter(|(_, row)| row.is_new).map(|(key, _)| key.key())
     }
 
-    /// Changed bodies. A body that was deleted and stored again has two changes.
+    /// The changes to bodies, in the order in which they must be applied. A body can have several.
     pub fn bodies(&self) -> impl Iterator<Item = (BodyRef, BodyChange)> {
-        let dropped = self.dropped_bodies.iter().map(|body| (*body, BodyChange::Drop));
-        let kept = self.kept_bodies.iter();
-        dropped.chain(kept.map(|(body, change)| (*body, change.clone())))
+        self.bodies.iter().cloned()
     }
 
     /// All changes to rows (in no particular order) and to bodies (as in [`Self::bodies`]).
@@ -478,7 +473,6 @@ impl Rows {
         let written = self.written.into_iter().filter(|(_, row)| row.change_to_commit().is_some());
         let written =
             written.map(|(key, WrittenRow { value, is_new })| RowChange { key, value, is_new });
-        let dropped = self.dropped_bodies.into_iter().map(|body| (body, BodyChange::Drop));
-        (declared.chain(written), dropped.chain(self.kept_bodies))
+        (declared.chain(written), self.bodies.into_iter())
     }
 }

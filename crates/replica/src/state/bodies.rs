@@ -11,7 +11,7 @@
 
 use std::io;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use tercet_machine::{BodyRef, DecodeError, LogIndex, Reader, StoreFailure, Writer};
 
 use crate::limits::{BACKUP_CHUNK_BYTES, MAX_BODY_BYTES};
@@ -54,17 +54,14 @@ impl BodyIndexEntry {
 }
 
 /// Decodes an entry of the body index.
-pub(super) fn decode_index_entry(bytes: &[u8]) -> Result<BodyIndexEntry, StoreFailure> {
-    let mut input = Reader::new(Bytes::copy_from_slice(bytes));
-    let mut decode = || {
-        let location =
-            BodyLocation { index: input.u64()?, offset: input.u32()?, bytes: input.u32()? };
-        let entry = BodyIndexEntry { location, checksum: input.u32()? };
-        input.end().map(|()| entry)
-    };
-    decode().map_err(|error: DecodeError| {
-        StoreFailure(format!("an entry of the body index does not decode: {error}"))
-    })
+pub(super) fn decode_index_entry(mut bytes: &[u8]) -> Result<BodyIndexEntry, StoreFailure> {
+    if bytes.len() != INDEX_ENTRY_BYTES {
+        return Err(StoreFailure(format!("an entry of the body index has {} bytes", bytes.len())));
+    }
+
+    let location =
+        BodyLocation { index: bytes.get_u64(), offset: bytes.get_u32(), bytes: bytes.get_u32() };
+    Ok(BodyIndexEntry { location, checksum: bytes.get_u32() })
 }
 
 /// Decodes the key of a body.

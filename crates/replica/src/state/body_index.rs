@@ -7,7 +7,6 @@
 //! part of the hash by which replicas compare their state. The index in a received snapshot points
 //! into the sender's log, so the receiver deletes it.
 
-use bytes::Bytes;
 use parking_lot::MutexGuard;
 use rocksdb::{DB, WriteBatch};
 use tercet_machine::{BodyRef, StoreFailure};
@@ -27,10 +26,8 @@ pub(super) fn find_many(
     db: &DB,
     bodies: impl Iterator<Item = BodyRef>,
 ) -> Result<Vec<Option<BodyIndexEntry>>, StoreFailure> {
-    let keys: Vec<[u8; 8]> = bodies.map(|body| body.0.to_be_bytes()).collect();
-    let entries = PackedRows::of_body_index(db)?.get_many(keys.iter().map(<[u8; 8]>::as_slice))?;
-    let decode = |entry: Option<Bytes>| entry.map(|entry| decode_index_entry(&entry)).transpose();
-    entries.into_iter().map(decode).collect()
+    let keys = bodies.map(|body| body.0.to_be_bytes());
+    PackedRows::of_body_index(db)?.decode_many(keys, decode_index_entry)
 }
 
 /// Adds changes of the index to a write batch. `changes` must be sorted by body. Each item has the

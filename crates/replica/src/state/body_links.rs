@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use parking_lot::MutexGuard;
 use rocksdb::{DB, WriteBatch};
 use tercet_machine::{BodyRef, Layout as _, StoreFailure};
@@ -30,11 +31,9 @@ tercet_machine::layout!(enum LinkRow {
 });
 
 fn read_rows(db: &DB, bodies: &[BodyRef]) -> Result<Vec<Option<LinkRow>>, StoreFailure> {
-    let keys: Vec<[u8; 8]> = bodies.iter().map(|body| body.0.to_be_bytes()).collect();
-    let rows = PackedRows::of_body_links(db)?.get_many(keys.iter().map(<[u8; 8]>::as_slice))?;
-    rows.iter()
-        .map(|row| row.as_ref().map(LinkRow::from_bytes).transpose().map_err(failed))
-        .collect()
+    let keys = bodies.iter().map(|body| body.0.to_be_bytes());
+    PackedRows::of_body_links(db)?
+        .decode_many(keys, |row| LinkRow::from_bytes(&Bytes::copy_from_slice(row)).map_err(failed))
 }
 
 /// The content of a body that is a link.

@@ -120,8 +120,9 @@ pub(super) fn store_bodies(
     let mut batch = WriteBatch::default();
     let mut index_deletions = Vec::with_capacity(bodies.len());
 
-    for (body, bytes) in bodies {
-        if let Some(entry) = body_index::find(db, body)? {
+    let entries = body_index::find_many(db, bodies.iter().map(|(body, _)| *body))?;
+    for ((body, bytes), entry) in bodies.into_iter().zip(entries) {
+        if let Some(entry) = entry {
             state.has_bodies = true;
             batch.put_cf(family, body.0.to_be_bytes(), bytes);
             index_deletions.push((body, None));

@@ -2,10 +2,10 @@
 //!
 //! A record is one key-value pair of RocksDB. The rows of messages are numbered consecutively, as
 //! are their bodies, and neighbours are written and deleted at about the same time. The cost of a
-//! record in RocksDB is mostly constant, so up to 16 rows share one:
+//! record in RocksDB is mostly constant, so up to 16 rows, or 64 entries of bodies, share one:
 //!
 //! ```text
-//!  record key      the rows' key, with the last four bits set to 0
+//!  record key      the rows' key, with the last four or six bits set to 0
 //!  record value    { last byte of the key u8 | length u32 | value } …
 //! ```
 //! Only rows in the state machine's [`DenseKeyRange`] are packed. Large values that can change get
@@ -21,8 +21,8 @@ use super::tables::{BODY_INDEX, BODY_LINKS, PACKED_ROWS, ROWS, failed, family};
 
 /// Rows that can share a record.
 const ROWS_PER_RECORD: usize = 16;
-/// The bits of a key's last byte that differ within a record.
-const SLOT_MASK: u8 = 0x0f;
+/// The same for the entries of bodies, which are small.
+const BODIES_PER_RECORD: usize = 64;
 /// Bytes before each value in a record.
 const VALUE_HEADER_BYTES: usize = 1 + 4;
 /// Larger values get a record of their own, if they can change.
@@ -42,7 +42,7 @@ pub(super) struct StoredChange<K, V> {
 
 /// A view of rows that are stored partly in shared records, and partly in records of their own.
 #[derive(Clone, Copy)]
-pub(super) struct PackedRows<'db> {
+pub(super) struct PackedRows<'db, const SLOTS: usize = ROWS_PER_RECORD> {
     db: &'db DB,
     /// The column family with the shared records.
     packed: &'db ColumnFamily,
@@ -73,7 +73,9 @@ impl<'db> PackedRows<'db> {
             snapshot: None,
         })
     }
+}
 
+impl<'db> PackedRows<'db, BODIES_PER_RECORD> {
     /// The index of bodies in the log.
     pub(super) fn of_body_index(db: &'db DB) -> Result<Self, StoreFailure> {
         Self::by_body(db, BODY_INDEX)
@@ -94,7 +96,9 @@ impl<'db> PackedRows<'db> {
             snapshot: None,
         })
     }
+}
 
+impl<'db, const SLOTS: usize> PackedRows<'db, SLOTS> {
     /// The same rows at a snapshot of the database.
     pub(super) fn at(self, snapshot: &'db Snapshot<'db>) -> Self {
         Self { snapshot: Some(snapshot), ..self }
@@ -124,30 +128,38 @@ impl<'db> PackedRows<'db> {
         &self,
         keys: impl Iterator<Item = &'a [u8]>,
     ) -> Result<Vec<Option<Bytes>>, StoreFailure> {
-        let (mut results, options) = (Vec::with_capacity(keys.size_hint().0), self.read_options());
-        let mut previous_record: Option<(Vec<u8>, _)> = None;
-        for key in keys {
-            let (record_key, record) = match previous_record.take() {
-                Some((record_key, record)) if is_in_record(&record_key, key) => {
-                    (record_key, record)
-                }
-                _ => {
-                    let record_key = record_key_of(key);
-                    let record = self.db.get_pinned_cf_opt(self.packed, &record_key, &options);
-                    (record_key, record.map_err(failed)?)
-                }
-            };
-            let values = record.as_deref().map(decode_record).transpose()?.unwrap_or_default();
-            let value = values.iter().find(|(last_byte, _)| key.last() == Some(last_byte));
-            results.push(match (value, self.unpacked) {
-                (Some((_, value)), _) => Some(Bytes::copy_from_slice(value)),
-                // A large value, or a key outside the dense range.
-                (None, Some(unpacked)) => {
-                    self.db.get_cf_opt(unpacked, key, &options).map_err(failed)?.map(Bytes::from)
-                }
-                (None, None) => None,
-            });
-            previous_record = Some((record_key, record));
+        self.decode_many(keys, |value| Ok(Bytes::copy_from_slice(value)))
+    }
+
+    /// As [`Self::get_many`], but passes each value to `decode` instead of copying it.
+    pub(super) fn decode_many<K: AsRef<[u8]>, T>(
+        &self,
+        keys: impl Iterator<Item = K>,
+        decode: impl Fn(&[u8]) -> Result<T, StoreFailure>,
+    ) -> Result<Vec<Option<T>>, StoreFailure> {
+        let options = self.read_options();
+        let mut results = Vec::with_capacity(keys.size_hint().0);
+        let mut keys = keys.peekable();
+
+        while let Some(record_key) = keys.peek().map(|key| Self::record_key_of(key.as_ref())) {
+            let record =
+                self.db.get_pinned_cf_opt(self.packed, &record_key, &options).map_err(failed)?;
+            let values = Self::slots_of(record.as_deref().unwrap_or_default())?;
+
+            while let Some(key) = keys.next_if(|key| Self::is_in_record(&record_key, key.as_ref()))
+            {
+                let result = match (values[Self::slot_of(key.as_ref())], self.unpacked) {
+                    (Some(value), _) => Some(decode(value)),
+                    // A large value, or a key outside the dense range.
+                    (None, Some(unpacked)) => {
+                        let value =
+                            self.db.get_pinned_cf_opt(unpacked, key, &options).map_err(failed)?;
+                        value.as_deref().map(&decode)
+                    }
+                    (None, None) => None,
+                };
+                results.push(result.transpose()?);
+            }
         }
         Ok(results)
     }
@@ -161,13 +173,13 @@ impl<'db> PackedRows<'db> {
         changes: impl Iterator<Item = StoredChange<K, V>>,
     ) -> Result<(), StoreFailure> {
         let mut changes = changes.peekable();
-        while let Some(key) = changes.peek().map(|change| record_key_of(change.key.as_ref())) {
-            let mut rows: [Option<StoredChange<K, V>>; ROWS_PER_RECORD] =
-                std::array::from_fn(|_| None);
+        while let Some(key) = changes.peek().map(|change| Self::record_key_of(change.key.as_ref()))
+        {
+            let mut rows: [Option<StoredChange<K, V>>; SLOTS] = std::array::from_fn(|_| None);
             while let Some(change) =
-                changes.next_if(|change| is_in_record(&key, change.key.as_ref()))
+                changes.next_if(|change| Self::is_in_record(&key, change.key.as_ref()))
             {
-                let slot = slot_of(change.key.as_ref());
+                let slot = Self::slot_of(change.key.as_ref());
                 rows[slot] = Some(change);
             }
             self.change_record(batch, &key, &rows)?;
@@ -179,7 +191,7 @@ impl<'db> PackedRows<'db> {
         &self,
         batch: &mut WriteBatch,
         record_key: &[u8],
-        changes: &[Option<StoredChange<K, V>>; ROWS_PER_RECORD],
+        changes: &[Option<StoredChange<K, V>>; SLOTS],
     ) -> Result<(), StoreFailure> {
         // Most records are written once with new rows only, and need not be read.
         let is_new = changes.iter().all(|row| row.as_ref().is_some_and(|change| !change.has_older));
@@ -187,12 +199,7 @@ impl<'db> PackedRows<'db> {
             true => None,
             false => self.db.get_pinned_cf(self.packed, record_key).map_err(failed)?,
         };
-        let mut values = [None; ROWS_PER_RECORD];
-        for (last_byte, value) in
-            old_record.as_deref().map(decode_record).transpose()?.unwrap_or_default()
-        {
-            values[slot_of(&[last_byte])] = Some(value);
-        }
+        let mut values = Self::slots_of(old_record.as_deref().unwrap_or_default())?;
         for (value, change) in values.iter_mut().zip(changes) {
             let Some(StoredChange { key, value: new_value, has_older }) = change else { continue };
             let was_packed = value.is_some();
@@ -235,7 +242,7 @@ impl<'db> PackedRows<'db> {
         range: Option<(&[u8], &[u8])>,
         is_descending: bool,
         is_one_time: bool,
-    ) -> impl Iterator<Item = Result<StoredRow, StoreFailure>> + use<'db> {
+    ) -> impl Iterator<Item = Result<StoredRow, StoreFailure>> + use<'db, SLOTS> {
         let options = |lower_bound: &dyn Fn(&[u8]) -> Vec<u8>| {
             let mut options = self.read_options();
             options.fill_cache(!is_one_time);
@@ -251,8 +258,9 @@ impl<'db> PackedRows<'db> {
         };
         let unpacked = self.unpacked.map(|unpacked| read(unpacked, options(&<[u8]>::to_vec)));
         let mut unpacked = unpacked.into_iter().flatten().peekable();
-        let first_record =
-            |from: &[u8]| from.get(..self.key_bytes).map_or_else(|| from.to_vec(), record_key_of);
+        let first_record = |from: &[u8]| {
+            from.get(..self.key_bytes).map_or_else(|| from.to_vec(), Self::record_key_of)
+        };
         let packed = read(self.packed, options(&first_record));
         let packed = packed.flat_map(move |record| unpack(record, is_descending));
         let range = range.map(|(from, to)| from.to_vec()..to.to_vec());
@@ -278,6 +286,38 @@ impl<'db> PackedRows<'db> {
             if is_unpacked_next { unpacked.next() } else { packed.next() }
         })
     }
+
+    /// The position of a row in its record.
+    fn slot_of(key: &[u8]) -> usize {
+        usize::from(key.last().copied().unwrap_or_default()) % SLOTS
+    }
+
+    /// The last byte of a record's key, from that of one of its rows.
+    const fn first_in_record(last_byte: u8) -> u8 {
+        last_byte & (u8::MAX << SLOTS.ilog2())
+    }
+
+    /// The key of the record that holds the row with `key`.
+    fn record_key_of(key: &[u8]) -> Vec<u8> {
+        let mut record_key = key.to_vec();
+        if let Some(last) = record_key.last_mut() {
+            *last = Self::first_in_record(*last);
+        }
+        record_key
+    }
+
+    fn is_in_record(record_key: &[u8], key: &[u8]) -> bool {
+        let expected =
+            key.split_last().map(|(last, prefix)| (Self::first_in_record(*last), prefix));
+        record_key.split_last().map(|(last, prefix)| (*last, prefix)) == expected
+    }
+
+    /// The value in each slot of a record.
+    fn slots_of(record: &[u8]) -> Result<[Option<&[u8]>; SLOTS], StoreFailure> {
+        let mut values = [None; SLOTS];
+        visit_record(record, |last_byte, value| values[Self::slot_of(&[last_byte])] = Some(value))?;
+        Ok(values)
+    }
 }
 
 /// The records of an iterator. It moves only when a record is asked for. The iterator of the
@@ -302,38 +342,18 @@ fn read_lazily(
     })
 }
 
-/// The key of the record that holds the row with `key`.
-fn record_key_of(key: &[u8]) -> Vec<u8> {
-    let mut record_key = key.to_vec();
-    if let Some(last) = record_key.last_mut() {
-        *last &= !SLOT_MASK;
-    }
-    record_key
-}
-
-fn is_in_record(record_key: &[u8], key: &[u8]) -> bool {
-    record_key.split_last().zip(key.split_last()).is_some_and(
-        |((record_last, record_prefix), (last, prefix))| {
-            record_prefix == prefix && *record_last == last & !SLOT_MASK
-        },
-    )
-}
-
-/// The position of a row in its record.
-fn slot_of(key: &[u8]) -> usize {
-    usize::from(key.last().copied().unwrap_or_default() & SLOT_MASK)
-}
-
-/// The rows of a record: the last byte of the key, and the value.
-fn decode_record(mut record: &[u8]) -> Result<Vec<(u8, &[u8])>, StoreFailure> {
-    let mut values = Vec::with_capacity(ROWS_PER_RECORD);
+/// Visits the rows of a record: the last byte of the key, and the value.
+fn visit_record<'a>(
+    mut record: &'a [u8],
+    mut visit: impl FnMut(u8, &'a [u8]),
+) -> Result<(), StoreFailure> {
     while !record.is_empty() {
         let (last_byte, value, rest) = split_value(record)
             .ok_or_else(|| StoreFailure("a record of packed rows is too short".to_owned()))?;
-        values.push((last_byte, value));
+        visit(last_byte, value);
         record = rest;
     }
-    Ok(values)
+    Ok(())
 }
 
 /// Splits off the first row of a record. Returns the last byte of its key, its value, and the rest
@@ -351,14 +371,15 @@ fn unpack(
     is_descending: bool,
 ) -> Vec<Result<StoredRow, StoreFailure>> {
     let decode = |(record_key, record): StoredRow| {
-        let row = |(last_byte, value): (u8, &[u8])| {
+        let mut rows = Vec::with_capacity(ROWS_PER_RECORD);
+        visit_record(&record, |last_byte, value| {
             let mut key = record_key.clone();
             if let Some(last) = key.last_mut() {
                 *last = last_byte;
             }
-            Ok((key, Box::from(value)))
-        };
-        Ok(decode_record(&record)?.into_iter().map(row).collect::<Vec<_>>())
+            rows.push(Ok((key, Box::from(value))));
+        })?;
+        Ok(rows)
     };
     let mut rows = record.and_then(decode).unwrap_or_else(|failure| vec![Err(failure)]);
     if is_descending {

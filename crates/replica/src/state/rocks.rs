@@ -14,7 +14,7 @@
 //! the size of those bodies. Bodies that are damaged in the log wait in the quarantine for repair.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -406,7 +406,7 @@ impl RowEngine for RocksRows {
         let (rows, bodies) = rows.unwrap_or_default().into_changes();
         let rows = rows
             .map(|row| RowChange { value: row.value.map(|value| entries.detach(value)), ..row });
-        let mut contents = BTreeSet::new();
+        let mut contents = BTreeMap::new();
         let bodies =
             bodies.flat_map(|(body, change)| body_states(&entries, body, change, &mut contents));
 
@@ -603,16 +603,20 @@ impl RowEngine for RocksRows {
     }
 }
 
-/// The new state of a body, and before it that of its content, unless `contents` of the commit has that.
+/// The new state of a body, and before it that of its content, which may have gone with an earlier link.
+/// `contents` are those that the commit has located already.
 fn body_states(
     entries: &EntrySlices,
     body: BodyRef,
     change: BodyChange,
-    contents: &mut BTreeSet<BodyRef>,
+    contents: &mut BTreeMap<BodyRef, BodyState>,
 ) -> [Option<(BodyRef, BodyState)>; 2] {
     match change {
         BodyChange::Share(content, bytes) if bytes.len() > MAX_SMALL_BODY_BYTES => [
-            contents.insert(content).then(|| (content, place_of(entries, bytes))),
+            Some((
+                content,
+                contents.entry(content).or_insert_with(|| place_of(entries, bytes)).clone(),
+            )),
             Some((body, BodyState::Link(content))),
         ],
         BodyChange::Keep(bytes) | BodyChange::Share(_, bytes) => {
