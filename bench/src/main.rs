@@ -7,6 +7,7 @@
 //!  fan-out         what it costs a node to tell 10,000 phones of a packet
 //!  check           accounts for every message or payment while other programs break the cluster
 //!  soak            an hour of SQS messages or payments with faults; nothing may wear out
+//!  billion         a billion messages through three nodes, with kills and deep backlogs
 //!  backlog         a very deep queue is backed up, copied, restarted and drained
 //!  backups         what scheduled backups cost a deep queue, and what the loss of all disks does
 //!  topics          the traffic of a publish to 100 queues, and the pushes to a distant subscriber
@@ -16,6 +17,7 @@
 
 mod backlog;
 mod backups;
+mod billion;
 mod bystander;
 mod check;
 mod fan_out;
@@ -76,6 +78,8 @@ enum BenchCommand {
     Check(check::Check),
     /// Run a steady load for an hour while faults strike; check that nothing is lost or wears out.
     Soak(soak::Soak),
+    /// Send, receive and acknowledge a billion messages, while nodes are killed and backlogs come and go.
+    Billion(billion::Billion),
     /// Fill a queue, back it up, copy it to a new node, restart each node, and drain it.
     Backlog(backlog::BacklogBenchmark),
     /// Back a deep queue up every minute under load, destroy all disks, and restore it.
@@ -105,6 +109,7 @@ impl BenchCommand {
             Self::FanOut(benchmark) => Box::pin(benchmark.run()).await,
             Self::Check(check) => Box::pin(check.run()).await,
             Self::Soak(soak) => Box::pin(soak.run()).await,
+            Self::Billion(run) => Box::pin(run.run()).await,
             Self::Backlog(benchmark) => Box::pin(benchmark.run()).await,
             Self::Backups(benchmark) => Box::pin(benchmark.run()).await,
             Self::Topics(benchmark) => Box::pin(benchmark.run()).await,

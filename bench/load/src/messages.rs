@@ -13,7 +13,7 @@
 
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// The number of the first message.
 const FIRST_NUMBER: u64 = 1;
@@ -79,7 +79,7 @@ pub struct MessageLog {
 }
 
 /// What became of the messages.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageSummary {
     /// Messages sent.
     pub sent: u64,

@@ -14,6 +14,9 @@ const FOOTER_HEIGHT: f64 = 44.0;
 /// From the palette of Okabe and Ito, which readers with colour blindness can tell apart.
 const COLOURS: [&str; 6] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9"];
 
+/// More values than this are drawn as a line only.
+const MAX_DOTS: usize = 50;
+
 /// Lines with a common vertical axis.
 #[derive(Debug)]
 pub struct Chart {
@@ -48,7 +51,7 @@ pub fn svg(title: &str, axis_name: &str, points: &[f64], charts: &[Chart]) -> St
     let axis = XAxis {
         points: points.iter().copied().map(x).collect(),
         bands: Vec::new(),
-        has_dots: true,
+        has_dots: points.len() <= MAX_DOTS,
     };
     let mut parts = begin(bottom + FOOTER_HEIGHT, title);
     for (index, chart) in charts.iter().enumerate() {

@@ -5,6 +5,7 @@
 //! and checks what the cluster does meanwhile.
 
 mod command;
+mod strike;
 mod volume;
 
 use std::time::Duration;
@@ -19,6 +20,7 @@ use tercet_cli::local;
 use tokio::time::sleep;
 
 pub(crate) use self::command::{FaultCommand, VolumeCommand};
+pub(crate) use self::strike::{FaultRecord, start_stopped_nodes, strike};
 pub(crate) use self::volume::{FILLER, NodeVolume};
 use self::volume::{FrozenVolume, FullVolume};
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use tercet_cli::cluster_dir::{NodeEntry, NodeKind};
 
-use super::faults::FaultRecord;
+use crate::faults::FaultRecord;
 use crate::goal::Goal;
 
 /// In a longer run the baseline stays where it is in a run of this length. Units: seconds.

@@ -6,7 +6,6 @@
 //!                           faults, samples                                              plot
 //! ```
 
-mod faults;
 mod goals;
 mod messages;
 mod payments;
@@ -32,11 +31,10 @@ use tercet_load::tally::Tally;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::faults::{FaultRecord, start_stopped_nodes, strike};
 use self::goals::{IDLE_CORES, IdleLoad, SoakHistory, SoakSample, StepSample, WorkloadTerms};
 use self::messages::MessageWorkload;
 use self::payments::PaymentWorkload;
-use crate::faults::Fault;
+use crate::faults::{Fault, FaultRecord, start_stopped_nodes, strike};
 use crate::goal::Goal;
 use crate::limits::raise_open_file_limit;
 use crate::temporary_cluster::{NodeUsage, TemporaryCluster, own_cpu_ms};

@@ -1,9 +1,10 @@
-//! `tercet-bench soak`, `backlog`, `bystander`, `overload` and `growth` in very short runs. They account for
+//! `tercet-bench soak`, `billion`, `backlog`, `bystander`, `overload` and `growth` in very short runs. They account for
 //! everything, and leave no process and no mount behind.
 //!
 //! Goals about time are not asserted, because they depend on the machine.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -102,6 +103,38 @@ fn soak_that_is_interrupted_during_a_fault_removes_its_cluster() {
     assert!(has_struck);
     assert_nothing_is_left(dir.path());
     assert_eq!(fs::read_dir(dir.path()).expect("list the directory").count(), 0);
+}
+
+#[test]
+fn billion_continues_on_its_data_after_it_was_killed() {
+    let dir = temp_dir();
+    let line = "billion --backlog 2048 --kill-every 8s";
+    let mut first = bench(dir.path(), line).stderr(Stdio::piped()).spawn().expect("start it");
+    let mut progress =
+        BufReader::new(first.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
+    progress
+        .find(|_| rounds_of_billion(dir.path())["kills"].as_u64() > Some(0))
+        .expect("a node is killed");
+    first.kill().and_then(|()| first.wait()).expect("kill it");
+
+    let before = rounds_of_billion(dir.path())["rounds"].as_array().expect("rounds").clone();
+    let messages: u64 =
+        before.iter().filter_map(|round| round["messages"]["confirmed"].as_u64()).sum();
+    let output =
+        bench(dir.path(), &format!("{line} --messages {}", messages + 1)).output().expect("run it");
+
+    let text = output_text(&output);
+    assert_nothing_is_left(dir.path());
+    assert!(text.contains("ok     accounting") && text.contains("ok     nodes"), "{text}");
+    assert_eq!(
+        rounds_of_billion(dir.path())["rounds"].as_array().map(Vec::len),
+        Some(before.len() + 1)
+    );
+}
+
+fn rounds_of_billion(dir: &Path) -> Value {
+    serde_json::from_slice(&fs::read(dir.join("billion.json")).unwrap_or_default())
+        .unwrap_or_default()
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The faults of a soak test. Each strikes one node, a leader if possible, and is healed before the
+//! The faults of a long run. Each strikes one node, a leader if possible, and is healed before the
 //! next one.
 //!
 //! The last node of each kind is never stopped, so that a leak has the whole run to show.
@@ -18,21 +18,21 @@ use crate::limits::FIRST_SHARD;
 
 /// A fault that has struck.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct FaultRecord {
-    pub(super) fault: Fault,
-    pub(super) node: String,
+pub(crate) struct FaultRecord {
+    pub(crate) fault: Fault,
+    pub(crate) node: String,
     /// The shards that the node led.
-    pub(super) led_shards: Vec<u32>,
-    pub(super) start_s: f64,
+    pub(crate) led_shards: Vec<u32>,
+    pub(crate) start_s: f64,
     /// When all nodes were running again.
-    pub(super) end_s: f64,
+    pub(crate) end_s: f64,
     /// Nodes that ended without cause or did not start again, and why the fault could not strike.
-    pub(super) errors: Vec<String>,
+    pub(crate) errors: Vec<String>,
 }
 
 /// Strikes a node of this kind for `length`, then heals the cluster. `turn` selects among the
 /// leaders. Times count from `start`.
-pub(super) async fn strike(
+pub(crate) async fn strike(
     fault: Fault,
     directory: &ClusterDir,
     (kind, turn): (NodeKind, usize),
@@ -74,7 +74,7 @@ async fn choose_node(
 
 /// Continues paused nodes and starts stopped ones. Returns an error text for each node that does
 /// not start, and for each stopped node other than `expected`.
-pub(super) async fn start_stopped_nodes(
+pub(crate) async fn start_stopped_nodes(
     directory: &ClusterDir,
     expected: Option<&str>,
 ) -> Result<Vec<String>, Error> {
