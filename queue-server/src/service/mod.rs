@@ -31,7 +31,7 @@
 //! | `metrics`, `convert`, `access`, `error` | counters, data types, callers and errors |
 //!
 //! To add a protocol, add a folder in `api/`. The protocol gets a [`Caller`] from
-//! [`KeyRing::authenticate`], counts the call against the caller's rate limit,
+//! [`KeyRing::authenticate`], passes the call through [`QueueService::admit`],
 //! and translates the call into a request. It then translates the reply or the [`ServiceError`]
 //! back. The service provides:
 //!
@@ -74,8 +74,10 @@ pub(crate) use self::access::permissions::RequiredPermission;
 pub(crate) use self::access::rate_limits::RateLimits;
 pub(crate) use self::access::resource_policy::Denials;
 pub(crate) use self::access::session::{Claims, Session, SessionCredentials};
+pub(crate) use self::calls::admission::Throttled;
 pub(crate) use self::calls::forwarded_calls::ForwardedCalls;
 pub(crate) use self::calls::operations::ServiceOperation;
+pub(crate) use self::calls::table::{CallRegistry, register_calls};
 pub(crate) use self::cluster::data_keys::{DataKeyKeeper, WrongClusterKey};
 pub(crate) use self::cluster::nodes::ClusterPlacement;
 pub(crate) use self::cluster::nodes::{change_member, cluster_placement, overview, statuses};

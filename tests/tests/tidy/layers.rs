@@ -293,9 +293,15 @@ fn each_leader_call_is_listed() {
     let table = files.iter().filter(|file| file.is_under("queue-server/src/service/calls/table"));
     let text: String = table.map(|file| file.text.as_str()).collect();
     let calls = text.split("impl LeaderCall for ").skip(1).filter_map(|it| it.split(' ').next());
-    let missing = calls.filter(|call| !text.contains(&format!("handler::<{call}>()")));
+    let missing = calls.filter(|call| {
+        let entry = match call.strip_prefix("WithAuthor<") {
+            Some(inner) => format!("at_leader_with_author::<{inner}()"),
+            None => format!("at_leader::<{call}>()"),
+        };
+        !text.contains(&entry) && !text.contains(&format!("forwarded::<{call}>()"))
+    });
     assert_no_violations(
-        &missing.map(|call| format!("LEADER_CALLS lacks {call}")).collect::<Vec<_>>(),
+        &missing.map(|call| format!("register_calls lacks {call}")).collect::<Vec<_>>(),
     );
 }
 

@@ -3,7 +3,7 @@
 use tercet_queue_core::{NameKind, Refusal};
 
 use super::errors::{CmqCode, CmqError, codes};
-use crate::service::{KeyError, ServiceError, ServiceRefusal};
+use crate::service::{KeyError, OVERLOADED, ServiceError, ServiceRefusal, Throttled};
 
 /// CMQ has separate codes for queues and topics, so `kind` is what the failed call refers to.
 pub(crate) fn error_of(error: &ServiceError, kind: NameKind) -> CmqError {
@@ -123,6 +123,15 @@ fn refusal_error(number: u32) -> CmqError {
         Refusal::NothingMatches => codes::NOTHING_MATCHES.into(),
         // CMQ has no specific error for the other refusals.
         _ => codes::REQUEST.into(),
+    }
+}
+
+impl From<Throttled> for CmqError {
+    fn from(throttled: Throttled) -> Self {
+        match throttled {
+            Throttled::Overloaded => codes::THROTTLED.because(OVERLOADED),
+            Throttled::OverRateLimit(_) => codes::THROTTLED.into(),
+        }
     }
 }
 

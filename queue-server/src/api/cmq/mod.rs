@@ -22,8 +22,7 @@ pub(crate) use self::error_map::{authentication_error, error_of, key_error};
 pub(crate) use self::errors::{CmqCode, CmqError, CmqResult, codes};
 pub(crate) use self::limits::*;
 use crate::service::{
-    self, CallClass, Caller, OVERLOADED, QueueService, ServiceError, ServiceOperation,
-    SettleRequest, Settlement,
+    self, Caller, QueueService, ServiceError, ServiceOperation, SettleRequest, Settlement,
 };
 
 /// Maximum transaction checks that one poll takes from a queue.
@@ -111,12 +110,6 @@ impl Cmq {
             .log();
         }
         reply.map_err(|_| codes::UNKNOWN)?.map_err(|error| error_of(&error, kind))
-    }
-
-    /// Sheds a call under overload.
-    pub(crate) fn admit(&self, caller: &Caller, class: CallClass) -> CmqResult<()> {
-        let admitted = self.service.load_shedder().admit(caller, class);
-        admitted.map_err(|_| codes::THROTTLED.because(OVERLOADED))
     }
 
     /// The exact name of the queue or topic that a call refers to. CMQ ignores the case of names

@@ -50,7 +50,7 @@ use super::http::{BodyBuffers, peer_ip, protect_connection};
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
 use crate::api::cmq::authentication_error;
 use crate::api::http::{head_bytes, origin_of};
-use crate::service::{CallClass, Caller, DEV_CALLER, KeyRing, Origin};
+use crate::service::{CallClass, Caller, DEV_CALLER, KeyRing, Origin, Throttled};
 
 /// The state that all requests of this API share.
 pub(crate) struct CmqHttp {
@@ -155,18 +155,16 @@ impl CmqHttp {
     /// Only a receive ends then.
     async fn run(&self, call: SignedCall) -> CmqResult<Fields> {
         let SignedCall { action, pairs, caller, body_bytes, idempotency_key } = call;
-        let class = CallClass::of_action(action.name);
-        if let Err(error) = self.cmq.admit(&caller, class) {
-            drop(pairs);
-            self.cmq.service.load_shedder().hold_refusal(caller.name()).await;
-            return Err(error);
-        }
-
         let permit = self.charge(&caller, body_bytes)?;
-        caller
-            .count_or_delay_call(class != CallClass::Other)
-            .await
-            .map_err(|_| codes::THROTTLED)?;
+        if let Err(throttled) =
+            self.cmq.service.admit(&caller, CallClass::of_action(action.name)).await
+        {
+            drop((pairs, permit));
+            if matches!(throttled, Throttled::Overloaded) {
+                self.cmq.service.load_shedder().hold_refusal(caller.name()).await;
+            }
+            return Err(throttled.into());
+        }
 
         let (reply, replied) = oneshot::channel();
         let (_connection, client) = DisconnectSignal::new();

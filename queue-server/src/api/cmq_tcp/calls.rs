@@ -74,7 +74,8 @@ impl ClientCalls {
             cmd::DELETE | cmd::BATCH_DELETE => CallClass::Settle,
             _ => CallClass::Other,
         };
-        self.cmq.admit(&self.caller, class)?;
+        self.cmq.service.admit(&self.caller, class).await?;
+
         match request.cmd {
             cmd::SEND => self.send(request).await,
             cmd::BATCH_SEND => self.batch_send(request).await,
@@ -89,7 +90,7 @@ impl ClientCalls {
         }
     }
 
-    /// Counts a call, and checks its permission on the queue or topic `name`. Returns the exact
+    /// Checks the permission on the queue or topic `name`. Returns the exact
     /// spelling of the name. If the key pair was revoked, the error makes the client log in again.
     async fn authorize(
         &self,
@@ -97,8 +98,6 @@ impl ClientCalls {
         kind: NameKind,
         name: &str,
     ) -> CmqResult<String> {
-        let counted = self.caller.count_or_delay_call(permission == Permission::Receive).await;
-        counted.map_err(|_| codes::THROTTLED)?;
         let name = self.cmq.exact_name(kind, name).await?;
         let authorized = self
             .caller

@@ -25,7 +25,7 @@ use tracing::Instrument as _;
 
 use super::response_buffer;
 use super::routing::{Audience, Routing};
-use super::services::{ADMIN_SERVICES, GrpcServices};
+use super::services::{ADMIN_SERVICES, GrpcServices, with_request_id};
 use super::token_sessions::TokenSessions;
 use crate::api::budget::{ApiBudgets, message_error_status, reserve_response};
 use crate::api::limits::{
@@ -34,7 +34,9 @@ use crate::api::limits::{
     MAX_GRPC_ANONYMOUS_REQUEST_BYTES,
 };
 use crate::oidc::Federation;
-use crate::service::{Caller, KeyRing, Origin, ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::{
+    CallClass, Caller, KeyRing, Origin, ServiceError, ServiceRefusal, ServiceResult, Throttled,
+};
 
 /// The only service that needs no key pair. It reveals nothing about queues, keys or nodes.
 const HEALTH: &str = "/grpc.health.v1.Health/";
@@ -103,19 +105,14 @@ impl CallAuthentication {
     }
 }
 
-fn is_needed_by_consumers(path: &str) -> bool {
-    let method = path.rsplit('/').next().unwrap_or_default();
-    matches!(
-        method,
-        "Receive"
-            | "Consume"
-            | "Ack"
-            | "Extend"
-            | "Release"
-            | "Exchange"
-            | "Locate"
-            | "OpenSession"
-    )
+fn class_of(path: &str) -> CallClass {
+    match path.rsplit('/').next().unwrap_or_default() {
+        _ if path.starts_with(ADMIN_SERVICES) || path.starts_with(REFLECTION) => CallClass::Exempt,
+        "Consume" | "Exchange" => CallClass::Exempt,
+        "Receive" | "Locate" | "OpenSession" => CallClass::Receive,
+        "Ack" | "Extend" | "Release" => CallClass::Settle,
+        _ => CallClass::Other,
+    }
 }
 
 fn origin_of(headers: &HeaderMap, peer: &PeerInfo) -> Origin {
@@ -233,13 +230,23 @@ async fn serve(
         Some(caller) => caller,
         None => authentication.caller(request.headers(), &peer).await?,
     };
-    caller.count_or_delay_call(is_needed_by_consumers(uri.path())).await?;
     peer.protection.for_client(caller.name());
 
     let budget = authentication.budgets.requests(&caller);
     let responses = authentication.budgets.responses(&caller);
     let limits =
         MessageLimits { budget: budget.clone(), message_type, max_bytes: MAX_WIRE_BYTES, timeout };
+
+    if let Err(throttled) = services.service().admit(&caller, class_of(uri.path())).await {
+        // An unread body resets its stream, and a flood of resets would end the connection.
+        if matches!(throttled, Throttled::Overloaded) {
+            let _permit = hold(&budget, call_bytes)?;
+            let mut requests = RequestMessages::new(request.into_body(), limits);
+            drop(tokio::time::timeout(timeout, requests.next()).await);
+        }
+        return Err(with_request_id(ServiceError::from(throttled).into(), &caller));
+    }
+
     match uri.path() {
         path @ (CONSUME | EXCHANGE) => {
             let permit = hold(&budget, call_bytes + GRPC_STREAM_BYTES)?;

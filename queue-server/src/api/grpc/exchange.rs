@@ -20,10 +20,10 @@ use tracing::{Instrument as _, Span};
 use super::long_calls::LongCalls;
 use super::response_buffer::{ReplySender, SendFailure, reply_bytes, reply_stream};
 use super::routing::Routing;
-use super::services::{call_routed, with_defaults};
+use super::services::with_defaults;
 use crate::api::budget::message_error_status;
 use crate::api::limits::MAX_GRPC_STREAMS;
-use crate::service::{Caller, QueueService, ServiceError};
+use crate::service::{CallClass, Caller, QueueService, ServiceError};
 
 /// Calls on one stream that are running, or whose replies are unread. Each has a place for its reply
 /// before it starts, so no result waits outside the budget.
@@ -176,24 +176,22 @@ async fn handle_call(client: Arc<StreamClient>, request: ChargedRequest) -> Char
 
 async fn call_service(client: &StreamClient, call: Option<Call>) -> Result<Outcome, Status> {
     let StreamClient { service, caller, routing, long_calls, connection } = client;
-    let consumes = !matches!(call, Some(Call::Send(_)));
-    caller.count_or_delay_call(consumes).await?;
+    let class = match call {
+        Some(Call::Send(_)) | None => CallClass::Other,
+        Some(Call::Receive(_)) => CallClass::Receive,
+        Some(Call::Ack(_) | Call::Extend(_) | Call::Release(_)) => CallClass::Settle,
+    };
+    service.admit(caller, class).await.map_err(ServiceError::from)?;
 
     Ok(match call {
-        Some(Call::Send(call)) => {
-            Outcome::Send(call_routed(service, caller, *routing, call).await?)
-        }
+        Some(Call::Send(call)) => Outcome::Send(routing.call(service, caller, call).await?),
         Some(Call::Receive(call)) => {
             let _long_call = long_calls.begin(connection.as_ref())?;
-            Outcome::Receive(call_routed(service, caller, *routing, with_defaults(call)).await?)
+            Outcome::Receive(routing.call(service, caller, with_defaults(call)).await?)
         }
-        Some(Call::Ack(call)) => Outcome::Ack(call_routed(service, caller, *routing, call).await?),
-        Some(Call::Extend(call)) => {
-            Outcome::Extend(call_routed(service, caller, *routing, call).await?)
-        }
-        Some(Call::Release(call)) => {
-            Outcome::Release(call_routed(service, caller, *routing, call).await?)
-        }
+        Some(Call::Ack(call)) => Outcome::Ack(routing.call(service, caller, call).await?),
+        Some(Call::Extend(call)) => Outcome::Extend(routing.call(service, caller, call).await?),
+        Some(Call::Release(call)) => Outcome::Release(routing.call(service, caller, call).await?),
         None => {
             let not_applied = outcome::Outcome::NotApplied(Hint::default());
             let text = "this release does not support the call";

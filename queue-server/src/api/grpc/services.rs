@@ -31,7 +31,7 @@ use super::routing::{Audience, Routing};
 use super::{consume, exchange};
 use crate::api::limits::MAX_GRPC_LONG_CALLS;
 use crate::service::{
-    CallClass, Caller, LeaderCall, QueueService, ServiceOperation, ServiceResult,
+    CallRegistry, Caller, LeaderCall, QueueService, ServiceOperation, register_calls,
 };
 
 /// The only streaming method that tonic serves. It keeps the buffers of a stream at their largest
@@ -41,92 +41,9 @@ const BACKUP: &str = "/tercet.admin.v1.Backups/Backup";
 /// The beginning of the paths of the operators' methods.
 pub(super) const ADMIN_SERVICES: &str = "/tercet.admin.";
 
-/// The unary methods.
-static METHODS: &[Method] = &[
-    message_method::<SendRequest>(),
-    Method { run: run_receive, ..message_method::<ReceiveRequest>() },
-    message_method::<AckRequest>(),
-    message_method::<ExtendRequest>(),
-    message_method::<ReleaseRequest>(),
-    message_method::<PublishRequest>(),
-    adapted_method::<ConfirmHalfRequest>(),
-    method::<TakeTransactionChecksRequest>(),
-    method::<OpenSessionRequest>(),
-    method::<LocateRequest>(),
-    method::<CreateQueueRequest>(),
-    method::<ListQueuesRequest>(),
-    method::<GetQueueRequest>(),
-    method::<SetQueueAttributesRequest>(),
-    method::<DeleteQueueRequest>(),
-    method::<PurgeQueueRequest>(),
-    method::<PutScheduleRequest>(),
-    adapted_method::<ListSchedulesRequest>(),
-    method::<DeleteScheduleRequest>(),
-    method::<PauseScheduleRequest>(),
-    method::<RunScheduleRequest>(),
-    method::<MigrateQueueRequest>(),
-    method::<CancelMigrationRequest>(),
-    method::<GetMigrationRequest>(),
-    method::<CreateTopicRequest>(),
-    method::<ListTopicsRequest>(),
-    method::<GetTopicRequest>(),
-    method::<SetTopicAttributesRequest>(),
-    method::<DeleteTopicRequest>(),
-    method::<SubscribeRequest>(),
-    adapted_method::<ListSubscriptionsRequest>(),
-    method::<GetSubscriptionRequest>(),
-    method::<SetSubscriptionRequest>(),
-    method::<UnsubscribeRequest>(),
-    method::<PeekRequest>(),
-    method::<SearchRequest>(),
-    method::<ExplainRequest>(),
-    method::<FindMessageRequest>(),
-    method::<TailRequest>(),
-    method::<ListEventsRequest>(),
-    method::<InspectQueueRequest>(),
-    method::<ChangeMessagesRequest>(),
-    method::<RewindRequest>(),
-    method::<ListDeadLetterSourcesRequest>(),
-    method::<ListFlowsRequest>(),
-    method::<ChangeFlowsRequest>(),
-    method::<CutInflowRequest>(),
-    method::<StartRedriveRequest>(),
-    method::<StopRedriveRequest>(),
-    method::<GetRedriveRequest>(),
-    method::<CreateKeyRequest>(),
-    method::<ListKeysRequest>(),
-    method::<RotateKeyRequest>(),
-    method::<GrantKeyRequest>(),
-    method::<UpdateKeyRequest>(),
-    method::<CreateRoleRequest>(),
-    method::<RotateDataKeyRequest>(),
-    method::<RevokeKeyRequest>(),
-    method::<UpdateRoleRequest>(),
-    method::<SetQuotaRequest>(),
-    method::<ListQuotasRequest>(),
-    method::<DeleteQuotaRequest>(),
-    method::<StatusRequest>(),
-    method::<TransferLeaderRequest>(),
-    method::<StateHashRequest>(),
-    method::<OutboxStatusRequest>(),
-    method::<QueuesRequest>(),
-    method::<ListProblemsRequest>(),
-    method::<GetSettingsRequest>(),
-    method::<AddMemberRequest>(),
-    method::<PromoteMemberRequest>(),
-    method::<RemoveMemberRequest>(),
-    method::<AddShardRequest>(),
-    method::<DrainRequest>(),
-    method::<AcceptTimeRequest>(),
-    method::<GiveUpNodesRequest>(),
-    method::<RecoverShardRequest>(),
-    method::<ReleaseShardRequest>(),
-    method::<PauseWritesRequest>(),
-    method::<ResumeWritesRequest>(),
-];
-
 type StatusFuture<'a, T> = BoxFuture<'a, Result<T, Status>>;
 
+#[derive(Clone, Copy)]
 struct Method {
     path: &'static str,
     /// Whether a call counts toward the limit of [`LongCalls`].
@@ -135,19 +52,30 @@ struct Method {
     run: for<'a> fn(&'a QueueService, &'a Caller, Routing, Bytes) -> StatusFuture<'a, Bytes>,
 }
 
-/// A method that is never redirected.
-const fn method<O: ServiceOperation + Rpc>() -> Method {
-    Method { path: O::PATH, is_long: O::IS_POLL, run: run::<O> }
+impl CallRegistry for Vec<Method> {
+    fn public<O: ServiceOperation + Rpc>(&mut self) {
+        let run = match O::PATH {
+            // These are called for each message. See `Routing`.
+            SendRequest::PATH => run_routed::<SendRequest>,
+            ReceiveRequest::PATH => run_receive,
+            AckRequest::PATH => run_routed::<AckRequest>,
+            ExtendRequest::PATH => run_routed::<ExtendRequest>,
+            ReleaseRequest::PATH => run_routed::<ReleaseRequest>,
+            PublishRequest::PATH => run_routed::<PublishRequest>,
+            // These replies differ from those of the service.
+            ConfirmHalfRequest::PATH => run_adapted::<ConfirmHalfRequest>,
+            ListSchedulesRequest::PATH => run_adapted::<ListSchedulesRequest>,
+            ListSubscriptionsRequest::PATH => run_adapted::<ListSubscriptionsRequest>,
+            _ => run::<O>,
+        };
+        self.push(Method { path: O::PATH, is_long: O::IS_POLL, run });
+    }
 }
 
-/// As [`method`], with a reply that differs from that of the service.
-const fn adapted_method<O: ServiceOperation<Reply: AdaptedReply> + Rpc>() -> Method {
-    Method { path: O::PATH, is_long: O::IS_POLL, run: run_adapted::<O> }
-}
-
-/// A method that is called for each message. See [`Routing`].
-const fn message_method<O: ServiceOperation + LeaderCall + Rpc>() -> Method {
-    Method { path: O::PATH, is_long: O::IS_POLL, run: run_routed::<O> }
+fn unary_methods() -> Vec<Method> {
+    let mut methods = Vec::new();
+    register_calls(&mut methods);
+    methods
 }
 
 fn run<'a, O: ServiceOperation + Rpc>(
@@ -157,7 +85,6 @@ fn run<'a, O: ServiceOperation + Rpc>(
     request: Bytes,
 ) -> StatusFuture<'a, Bytes> {
     Box::pin(async move {
-        admit::<O>(service, caller)?;
         let reply = service.call(caller, decode::<O>(request)?).await?;
         Ok(reply.encode_to_vec().into())
     })
@@ -170,7 +97,7 @@ fn run_routed<'a, O: ServiceOperation + LeaderCall + Rpc>(
     request: Bytes,
 ) -> StatusFuture<'a, Bytes> {
     Box::pin(async move {
-        let reply = call_routed(service, caller, routing, decode::<O>(request)?).await?;
+        let reply = routing.call(service, caller, decode::<O>(request)?).await?;
         Ok(reply.encode_to_vec().into())
     })
 }
@@ -182,7 +109,7 @@ fn run_receive<'a>(
     request: Bytes,
 ) -> StatusFuture<'a, Bytes> {
     Box::pin(async move {
-        let reply = call_routed(service, caller, routing, with_defaults(decode(request)?)).await?;
+        let reply = routing.call(service, caller, with_defaults(decode(request)?)).await?;
         Ok(reply.encode_to_vec().into())
     })
 }
@@ -200,30 +127,10 @@ fn run_adapted<'a, O: ServiceOperation<Reply: AdaptedReply> + Rpc>(
     request: Bytes,
 ) -> StatusFuture<'a, Bytes> {
     Box::pin(async move {
-        admit::<O>(service, caller)?;
         let mut reply = service.call(caller, decode::<O>(request)?).await?;
         reply.adapt()?;
         Ok(reply.encode_to_vec().into())
     })
-}
-
-/// As [`Routing::call`], unless the call is shed.
-pub(super) async fn call_routed<O: ServiceOperation + LeaderCall + Rpc>(
-    service: &QueueService,
-    caller: &Caller,
-    routing: Routing,
-    operation: O,
-) -> ServiceResult<O::Reply> {
-    admit::<O>(service, caller)?;
-    routing.call(service, caller, operation).await
-}
-
-/// Sheds a call under overload. An operator's call is never shed, because it may be the remedy.
-fn admit<O: ServiceOperation + Rpc>(service: &QueueService, caller: &Caller) -> ServiceResult<()> {
-    if O::PATH.starts_with(ADMIN_SERVICES) {
-        return Ok(());
-    }
-    service.load_shedder().admit(caller, CallClass::of_action(O::NAME))
 }
 
 /// The services at one address of a node.
@@ -239,6 +146,10 @@ impl GrpcServices {
         Self { service, audience, long_calls: LongCalls::new(MAX_GRPC_LONG_CALLS) }
     }
 
+    pub(super) const fn service(&self) -> &QueueService {
+        &self.service
+    }
+
     pub(super) const fn audience(&self) -> Audience {
         self.audience
     }
@@ -249,7 +160,8 @@ impl GrpcServices {
 
     /// Adds a route for each method that tonic serves.
     pub(super) fn add_routes(&self, mut router: Router) -> Router {
-        for method in METHODS.iter().filter(|method| self.audience.serves(method.path)) {
+        for method in unary_methods().into_iter().filter(|method| self.audience.serves(method.path))
+        {
             let call = UnaryCall { services: self.clone(), method };
             router = router.route(method.path, post(move |request| call.serve(request)));
         }
@@ -298,7 +210,7 @@ impl GrpcServices {
 #[derive(Clone)]
 struct UnaryCall {
     services: GrpcServices,
-    method: &'static Method,
+    method: Method,
 }
 
 impl UnaryCall {
@@ -329,7 +241,7 @@ impl UnaryService<Bytes> for UnaryCall {
     }
 }
 
-fn with_request_id(mut status: Status, caller: &Caller) -> Status {
+pub(super) fn with_request_id(mut status: Status, caller: &Caller) -> Status {
     if let Ok(id) = caller.origin.request_id.text().parse() {
         status.metadata_mut().insert(REQUEST_ID_HEADER, id);
     }
@@ -384,7 +296,7 @@ mod tests {
             }
         }
         let mut served: Vec<&str> =
-            METHODS.iter().map(|method| method.path).chain([BACKUP]).collect();
+            unary_methods().into_iter().map(|method| method.path).chain([BACKUP]).collect();
         declared.sort_unstable();
         served.sort_unstable();
         assert_eq!(served, declared);

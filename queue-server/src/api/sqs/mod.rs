@@ -65,13 +65,13 @@ use self::request::{EncodedParams, FormPairs, has_parameter, parse_form, query_t
 use self::response::{EncodedResponse, SqsProtocol};
 use self::signature::{ALGORITHM, BodyHash, SigV4, check_time, forwarded, header};
 use self::signers::Signers;
+use self::throttling::paced_refusal;
 use super::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED};
 use super::http::{BodyBuffers, HttpConnection, head_bytes};
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
 use crate::oidc::Federation;
 use crate::service::{
-    CallClass, Caller, DEV_CALLER, KeyError, KeyRing, OVERLOADED, Origin, QueueService,
-    ServiceError, Session,
+    CallClass, Caller, DEV_CALLER, KeyError, KeyRing, Origin, QueueService, ServiceError, Session,
 };
 use crate::sns::DEFAULT_REGION;
 
@@ -112,7 +112,7 @@ struct Exchange<'a> {
 }
 
 /// The body of a request whose caller is authenticated and within its limits.
-struct AdmittedBody {
+struct SignedBody {
     caller: Caller,
     bytes: Bytes,
     hash: BodyHash,
@@ -222,6 +222,7 @@ impl Sqs {
             is_body_read: false,
             budget: None,
         };
+
         let result = match &query {
             Ok(_) => self.run(&mut exchange, body).await,
             Err(error) => Err(error.clone()),
@@ -232,12 +233,13 @@ impl Sqs {
         self.respond(exchange, result)
     }
 
+    /// Chooses the dialect by the signature. Two actions need none.
     async fn run(&self, exchange: &mut Exchange<'_>, body: Body) -> SqsResult<EncodedResponse> {
-        let Exchange { parts, query, request_id, .. } = *exchange;
+        let Exchange { parts, query, .. } = *exchange;
         let claimed = SigV4::parse(parts, query);
-        let is_json = exchange.protocol == SqsProtocol::Json;
+
         match &claimed {
-            _ if is_json => {}
+            _ if exchange.protocol == SqsProtocol::Json => {}
             Ok(claimed) => exchange.protocol = exchange.protocol.for_service(claimed.service),
             Err(error)
                 if error.kind == SqsErrorKind::MissingAuthentication && self.is_link(query) =>
@@ -249,51 +251,33 @@ impl Sqs {
             }
             Err(_) => {}
         }
-        let region = claimed.as_ref().map(|claimed| claimed.region).ok();
-        // The region becomes a part of ARNs and of links.
-        let region = region.filter(|region| region.len() <= MAX_REGION_BYTES && is_label(region));
-        let target = header(parts, "x-amz-target");
-        let target = target.strip_prefix("AmazonSQS.").unwrap_or(target);
-        let shedder = self.service.load_shedder();
-        // A refusal must cost little, so it precedes the signature check and the parameters.
+        self.run_signed(exchange, claimed, body).await
+    }
+
+    async fn run_signed(
+        &self,
+        exchange: &mut Exchange<'_>,
+        claimed: SqsResult<SigV4<'_>>,
+        body: Body,
+    ) -> SqsResult<EncodedResponse> {
+        let Exchange { parts, request_id, .. } = *exchange;
+        let region = claimed.as_ref().map_or(DEFAULT_REGION, region_of);
         let key_id = claimed.as_ref().map_or("", |claimed| claimed.key_id);
-        let session = claimed.as_ref().ok().and_then(|claimed| Session::claimed_by(claimed.token));
-        let claimed_name = session.as_ref().map_or(key_id, |session| &session.role);
-        let claimed_name = if self.keys.accepts_any_key() { DEV_CALLER } else { claimed_name };
-        let class = CallClass::of_action(target);
-        if is_json && class == CallClass::Other && shedder.sheds(claimed_name, class) {
+
+        if let Some(caller) = self.shed_early(exchange, claimed.as_ref().ok()) {
             exchange.is_body_read = self.buffers.discard(body).boxed().await;
-            shedder.hold_refusal(claimed_name).boxed().await;
-            return Err(SqsErrorKind::RequestThrottled.because(OVERLOADED));
+            return Err(paced_refusal(&self.service, &caller).await);
         }
 
         let earlier_resets = self.service.resets().wait_until_done().await;
-        let AdmittedBody { caller, bytes, hash, mut permit } =
-            self.admit(exchange, claimed, body).await?;
-        let body_bytes = bytes.len();
-        let (action, params) = if is_json {
-            (Cow::Borrowed(target), EncodedParams::Json(bytes))
-        } else {
-            let (action, params) = decode_query(exchange, &{ bytes }).or_else(|error| {
-                // An invalid call counts too.
-                caller.count_call()?;
-                Err(error)
-            })?;
-            (Cow::Owned(action), params)
-        };
+        let SignedBody { caller, bytes, hash, mut permit } =
+            self.read_signed(exchange, claimed, body).await?;
 
-        if action == "ReceiveMessage" && body_bytes > MAX_HTTP_LONG_POLL_BYTES {
-            return Err(SqsError::invalid(format!(
-                "A ReceiveMessage request can have at most {MAX_HTTP_LONG_POLL_BYTES} bytes."
-            )));
-        }
-        // A send checks and drops its lists at once, and the commas in its bodies are no values.
-        if !action.starts_with("SendMessage") && !permit.grow(params.overhead_bytes()) {
-            return Err(SqsErrorKind::RequestThrottled.because(REQUEST_BUDGET_EXHAUSTED));
-        }
-        if !matches!(parts.method, Method::GET | Method::POST) {
-            return Err(SqsErrorKind::UnsupportedOperation.because("Use GET or POST."));
-        }
+        let (action, params) = decode_action(exchange, bytes, &mut permit).or_else(|error| {
+            // An invalid call counts too.
+            caller.count_call()?;
+            Err(error)
+        })?;
 
         let mut call = SqsCall {
             service: &self.service,
@@ -304,7 +288,7 @@ impl Sqs {
             parts,
             body_hash: &hash,
             has_tls: self.has_tls,
-            region: region.unwrap_or(DEFAULT_REGION),
+            region,
             key_id,
             chaos: self.chaos.as_deref(),
             throttled_for: Duration::ZERO,
@@ -329,13 +313,30 @@ impl Sqs {
             .await
     }
 
+    /// The name that a request claims, if admission would shed its call anyway. Such a refusal must cost little,
+    /// so it precedes the body and the check of the signature. Only in JSON is the action known so early.
+    fn shed_early(&self, exchange: &Exchange<'_>, claimed: Option<&SigV4<'_>>) -> Option<String> {
+        let class = CallClass::of_action(json_action(exchange.parts));
+        if exchange.protocol != SqsProtocol::Json || class != CallClass::Other {
+            return None;
+        }
+
+        let session = claimed.and_then(|claimed| Session::claimed_by(claimed.token));
+        let name = match &session {
+            _ if self.keys.accepts_any_key() => DEV_CALLER,
+            Some(session) => &session.role,
+            None => claimed?.key_id,
+        };
+        self.service.load_shedder().sheds(name, class).then(|| name.to_owned())
+    }
+
     /// Reads the body, authenticates the caller, and charges the request to its key pair.
-    async fn admit(
+    async fn read_signed(
         &self,
         exchange: &mut Exchange<'_>,
         claimed: SqsResult<SigV4<'_>>,
         body: Body,
-    ) -> SqsResult<AdmittedBody> {
+    ) -> SqsResult<SignedBody> {
         self.wait_for_start().await;
         let Exchange { connection, parts, origin, .. } = *exchange;
         let key_id = claimed.as_ref().map_or("", SigV4::signer);
@@ -344,6 +345,7 @@ impl Sqs {
                 self.keys.log_failure(origin, key_id, error.kind.query_code());
             }
         };
+
         let signature = match self.check_claims(claimed, parts).inspect_err(log_failure) {
             Ok(signature) => signature,
             Err(error) => {
@@ -351,10 +353,12 @@ impl Sqs {
                 return Err(error);
             }
         };
+
         // The body counts against the client's address until it counts against the key pair.
         let ChargedBody { bytes, permit: _address_permit } =
             self.buffers.read(or_unspecified(origin.address), body).await.map_err(body_error)?;
         exchange.is_body_read = true;
+
         let hash = Sha256::digest(&bytes);
         let caller = match &signature {
             Some(signature) => {
@@ -362,12 +366,13 @@ impl Sqs {
             }
             None => Caller::keyless(DEV_CALLER, origin),
         };
+
         connection.peer.protection.for_client(caller.name());
         exchange.budget = Some(self.budgets.responses(&caller));
         let permit = self.budgets.requests(&caller).hold(bytes.len() + head_bytes(parts));
         let permit = permit
             .ok_or_else(|| SqsErrorKind::RequestThrottled.because(REQUEST_BUDGET_EXHAUSTED))?;
-        Ok(AdmittedBody { caller, bytes, hash, permit })
+        Ok(SignedBody { caller, bytes, hash, permit })
     }
 
     fn respond(&self, exchange: Exchange<'_>, result: SqsResult<EncodedResponse>) -> Response {
@@ -384,6 +389,7 @@ impl Sqs {
                 Body::from(encoded.body)
             }
         };
+
         let EncodedResponse { status, content_type, query_error, .. } = encoded;
         let mut response = Response::new(body);
         *response.status_mut() = status;
@@ -493,6 +499,46 @@ fn log_failure(exchange: &Exchange<'_>, error: &SqsError) {
 
 fn or_unspecified(address: Option<IpAddr>) -> IpAddr {
     address.unwrap_or(Ipv4Addr::UNSPECIFIED.into())
+}
+
+/// The region becomes a part of ARNs and of links, so only a plausible one is taken.
+fn region_of<'a>(claimed: &SigV4<'a>) -> &'a str {
+    let is_plausible = claimed.region.len() <= MAX_REGION_BYTES && is_label(claimed.region);
+    if is_plausible { claimed.region } else { DEFAULT_REGION }
+}
+
+fn json_action(parts: &Parts) -> &str {
+    let target = header(parts, "x-amz-target");
+    target.strip_prefix("AmazonSQS.").unwrap_or(target)
+}
+
+/// Returns the action of a call and its parameters, whose memory is charged to `permit`.
+fn decode_action<'a>(
+    exchange: &mut Exchange<'a>,
+    body: Bytes,
+    permit: &mut BudgetPermit,
+) -> SqsResult<(Cow<'a, str>, EncodedParams)> {
+    let body_bytes = body.len();
+    let (action, params) = if exchange.protocol == SqsProtocol::Json {
+        (Cow::Borrowed(json_action(exchange.parts)), EncodedParams::Json(body))
+    } else {
+        let (action, params) = decode_query(exchange, &body)?;
+        (Cow::Owned(action), params)
+    };
+
+    if action == "ReceiveMessage" && body_bytes > MAX_HTTP_LONG_POLL_BYTES {
+        return Err(SqsError::invalid(format!(
+            "A ReceiveMessage request can have at most {MAX_HTTP_LONG_POLL_BYTES} bytes."
+        )));
+    }
+    // A send checks and drops its lists at once, and the commas in its bodies are no values.
+    if !action.starts_with("SendMessage") && !permit.grow(params.overhead_bytes()) {
+        return Err(SqsErrorKind::RequestThrottled.because(REQUEST_BUDGET_EXHAUSTED));
+    }
+    if !matches!(exchange.parts.method, Method::GET | Method::POST) {
+        return Err(SqsErrorKind::UnsupportedOperation.because("Use GET or POST."));
+    }
+    Ok((action, params))
 }
 
 /// Returns the action and the parameters of a call in the query protocol, and notes its dialect.

@@ -125,20 +125,8 @@ impl Caller {
         key.keys.count_call(&self.name)
     }
 
-    /// As [`Self::count_call`]. A call that `consumes` waits briefly for its turn, so that a producer with the
-    /// same key pair cannot keep a worker from working.
-    pub(crate) async fn count_or_delay_call(&self, consumes: bool) -> ServiceResult<()> {
-        /// Well below the shortest timeout of a client's attempt.
-        const MAX_WAIT: Duration = Duration::from_secs(2);
-
-        if consumes && self.take_turn(MAX_WAIT).await {
-            return Ok(());
-        }
-        self.count_call()
-    }
-
     /// As [`Self::count_call`], but waits for up to `max_wait`. Returns whether the call may run.
-    pub(crate) async fn take_turn(&self, max_wait: Duration) -> bool {
+    pub(in crate::service) async fn take_turn(&self, max_wait: Duration) -> bool {
         let Some(key) = &self.key else { return true };
         key.keys.take_turn(&self.name, max_wait).await
     }

@@ -1,5 +1,8 @@
 //! Runs the calls that other nodes forward to this one.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -8,7 +11,7 @@ use tercet_proto::Message;
 use tercet_replica::{ForwardedCallHandler, ShardError};
 use tracing::Instrument as _;
 
-use super::table::LEADER_CALLS;
+use super::table::{CallRegistry, register_calls};
 use crate::service::cluster::nodes;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::leader::leader_call::LeaderCall;
@@ -24,13 +27,19 @@ use crate::service::state::{QueueService, WeakService};
 type AnswerFuture<'a> = BoxFuture<'a, ServiceResult<Bytes>>;
 
 /// Starts the forwarded calls of one type.
-pub(super) struct Handler {
-    name: &'static str,
-    start: fn(ShardLeader<'_>, Bytes) -> ServiceResult<AnswerFuture<'_>>,
-}
+type Handler = fn(ShardLeader<'_>, Bytes) -> ServiceResult<AnswerFuture<'_>>;
 
-pub(super) const fn handler<C: LeaderCall>() -> Handler {
-    Handler { name: C::NAME, start: decode_and_start::<C> }
+/// By the names of their requests.
+static HANDLERS: LazyLock<BTreeMap<&str, Handler>> = LazyLock::new(|| {
+    let mut handlers = BTreeMap::new();
+    register_calls(&mut handlers);
+    handlers
+});
+
+impl CallRegistry for BTreeMap<&str, Handler> {
+    fn forwarded<C: LeaderCall>(&mut self) {
+        self.insert(C::NAME, decode_and_start::<C>);
+    }
 }
 
 /// The future does not keep `request`, which shares its memory with other calls.
@@ -40,10 +49,6 @@ fn decode_and_start<C: LeaderCall>(
 ) -> ServiceResult<AnswerFuture<'_>> {
     let reply = decode_request::<C>(request)?.run_at_leader(leader);
     Ok(Box::pin(async move { Ok(encode_answer(&reply.await?)) }))
-}
-
-fn find_handler(name: &str) -> Option<&'static Handler> {
-    LEADER_CALLS.iter().find(|handler| handler.name == name)
 }
 
 /// Runs the calls that other nodes forward to this one. A call is cancelled when its caller is
@@ -84,7 +89,7 @@ async fn run(service: &QueueService, call: ForwardedCall, request: Bytes) -> Ser
             Ok(encode_answer(&service.node().quotas.add_usage(report)))
         }
         name => {
-            let Some(handler) = find_handler(name) else {
+            let Some(handler) = HANDLERS.get(name) else {
                 return Err(ServiceError::not_applied("this release does not support the call"));
             };
             let shard = service.node().shard(ShardId(call.shard));
@@ -94,7 +99,7 @@ async fn run(service: &QueueService, call: ForwardedCall, request: Bytes) -> Ser
             }
             // Its name shares its memory with other calls.
             drop(call);
-            (handler.start)(ShardLeader { service, shard: &shard }, request)?.await
+            handler(ShardLeader { service, shard: &shard }, request)?.await
         }
     }
 }

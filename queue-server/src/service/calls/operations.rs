@@ -13,7 +13,7 @@ use super::request_ids::bind_request_id;
 use crate::service::access::audit_log::{Audit, AuditEntry};
 use crate::service::access::caller::{Caller, DEV_CALLER, Origin};
 use crate::service::access::permissions::{ALL, RequiredPermission};
-use crate::service::calls::admitted_call::AdmittedCall;
+use crate::service::calls::authorized_call::AuthorizedCall;
 use crate::service::cluster::backups;
 use crate::service::error::{ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::{direct_shard, with_deadline};
@@ -82,7 +82,7 @@ impl QueueService {
         caller: &Caller,
         mut operation: O,
     ) -> ServiceResult<O::Reply> {
-        let call = self.admit(caller, &mut operation)?;
+        let call = self.authorize(caller, &mut operation)?;
         let resets = self.prepare_poll::<O>(&call).await?;
         let context = CallContext { service: self, caller };
         let result = CURRENT_CALL.scope(caller.origin.request_id, operation.run(context)).await;
@@ -96,7 +96,7 @@ impl QueueService {
         caller: &Caller,
         mut operation: O,
     ) -> ServiceResult<O::Reply> {
-        let mut call = self.admit(caller, &mut operation)?;
+        let mut call = self.authorize(caller, &mut operation)?;
         call.set_direct();
         let resets = self.prepare_poll::<O>(&call).await?;
         let result = match direct_shard(self, &operation) {
@@ -117,7 +117,7 @@ impl QueueService {
     /// After a reset of the test server, a running worker finds its queue again. Returns the number of resets.
     async fn prepare_poll<O: ServiceOperation>(
         &self,
-        call: &AdmittedCall<'_>,
+        call: &AuthorizedCall<'_>,
     ) -> ServiceResult<u64> {
         if !O::IS_POLL || self.resets().count() == 0 {
             return Ok(0);
@@ -170,7 +170,7 @@ impl QueueService {
         request: BackupRequest,
     ) -> ServiceResult<BoxStream<'static, ServiceResult<BackupPart>>> {
         let permission = RequiredPermission::one(Permission::Manage, ALL);
-        let mut call = AdmittedCall::admit(self, caller, "BackupRequest", &permission)?;
+        let mut call = AuthorizedCall::new(self, caller, "BackupRequest", &permission)?;
         // A comparison of replicas is not a backup, so it is not audited.
         if !request.hash_only {
             call.audit(Audit::Change, &request);
@@ -238,13 +238,13 @@ impl QueueService {
     }
 
     /// Checks the caller's permission, and binds the request to the caller.
-    fn admit<'a, O: ServiceOperation>(
+    fn authorize<'a, O: ServiceOperation>(
         &'a self,
         caller: &'a Caller,
         operation: &mut O,
-    ) -> ServiceResult<AdmittedCall<'a>> {
+    ) -> ServiceResult<AuthorizedCall<'a>> {
         let needed = operation.permission();
-        let mut call = AdmittedCall::admit(self, caller, O::NAME, &needed)?;
+        let mut call = AuthorizedCall::new(self, caller, O::NAME, &needed)?;
         let audit = operation.audit();
         // The further names are target queues.
         let kinds = std::iter::once(O::KIND).chain(std::iter::repeat(NameKind::Queue));

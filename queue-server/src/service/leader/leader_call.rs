@@ -23,7 +23,7 @@ use tercet_machine::ShardId;
 /// as large as the largest operation.
 pub(crate) type ReplyFuture<'a, R> = BoxFuture<'a, ServiceResult<<R as RequestMessage>::Reply>>;
 
-/// A request that runs at the leader of a shard. It must be in the list `LEADER_CALLS`.
+/// A request that runs at the leader of a shard. It must be in the list of `register_calls`.
 pub(crate) trait LeaderCall: RequestMessage {
     /// The queue or topic that selects the shard. Without one, the caller names the shard.
     fn target(&self) -> Option<(NameKind, &str)> {
@@ -124,7 +124,7 @@ impl AnyReply {
 /// A call with who has made it, for a flow to remember. Only nodes send it.
 #[derive(Clone, PartialEq, prost::Message)]
 #[prost(skip_debug)]
-pub(in crate::service) struct WithAuthor<C: Message + Default> {
+pub(crate) struct WithAuthor<C: Message + Default> {
     #[prost(message, required, tag = "1")]
     pub(in crate::service) call: C,
     #[prost(message, required, tag = "2")]

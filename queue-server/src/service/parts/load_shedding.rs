@@ -16,15 +16,10 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use tercet_net::{Admission, RunningCall};
-use tercet_telemetry::FailedCall;
 
-use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::Caller;
 use crate::service::parts::quotas::Quotas;
-use crate::service::{Caller, Origin};
 use tercet_queue_directory::Permission;
-
-/// When a client may try a call again that was shed.
-const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The error text for a call that was shed.
 pub(crate) const OVERLOADED: &str =
@@ -38,26 +33,28 @@ pub(crate) enum CallClass {
     Receive,
     /// Deletes and changes of visibility. Without them, messages are delivered again.
     Settle,
+    /// Never shed: an operator's call may be the remedy, and to open a stream costs little.
+    Exempt,
 }
 
 impl CallClass {
-    /// The class of an action of SQS or CMQ, or of a request of gRPC.
+    /// The class of an action of SQS or CMQ.
     pub(crate) fn of_action(action: &str) -> Self {
         let action = action.strip_prefix("Batch").unwrap_or(action);
         match action.strip_suffix("Batch").unwrap_or(action) {
-            "ReceiveMessage" | "ReceiveRequest" => Self::Receive,
+            "ReceiveMessage" => Self::Receive,
             "DeleteMessage" | "ChangeMessageVisibility" => Self::Settle,
-            "AckRequest" | "ExtendRequest" | "ReleaseRequest" => Self::Settle,
             _ => Self::Other,
         }
     }
 
-    fn max_wait(self) -> Duration {
-        Duration::from_millis(match self {
+    const fn max_wait(self) -> Option<Duration> {
+        Some(Duration::from_millis(match self {
             Self::Other => 300,
             Self::Receive => 500,
             Self::Settle => 700,
-        })
+            Self::Exempt => return None,
+        }))
     }
 }
 
@@ -134,25 +131,6 @@ impl LoadShedder {
         }
     }
 
-    /// Sheds a call under overload. Errors: `RateLimited`.
-    pub(crate) fn admit(&self, caller: &Caller, class: CallClass) -> ServiceResult<()> {
-        if self.sheds(caller.name(), class) {
-            let Origin { request_id: id, protocol, .. } = caller.origin;
-            FailedCall {
-                id,
-                operation: protocol,
-                queue: None,
-                cause: &OVERLOADED,
-                is_fault: false,
-            }
-            .log();
-
-            let text = OVERLOADED.to_owned();
-            return Err(ServiceError::RateLimited { text, retry_after: RETRY_AFTER });
-        }
-        Ok(())
-    }
-
     /// Whether to refuse a call of the caller with this name, which need not be proved yet.
     pub(crate) fn sheds(&self, caller: &str, class: CallClass) -> bool {
         let is_shed = self.is_overloaded(caller, class);
@@ -164,9 +142,11 @@ impl LoadShedder {
 
     /// As [`Self::sheds`], for a call that was counted as shed already.
     pub(crate) fn is_overloaded(&self, caller: &str, class: CallClass) -> bool {
-        self.by_caller.read().get(caller).is_some_and(|load| {
-            load.team.is_at_least_average() && !load.calls.admits(class.max_wait())
-        })
+        let Some(max_wait) = class.max_wait() else { return false };
+        self.by_caller
+            .read()
+            .get(caller)
+            .is_some_and(|load| load.team.is_at_least_average() && !load.calls.admits(max_wait))
     }
 
     /// Waits before a call that was shed is refused, until it is its turn among its caller's refusals. Only for
@@ -233,6 +213,7 @@ impl LoadShedder {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::service::Origin;
 
     #[tokio::test(start_paused = true)]
     async fn sends_are_shed_first_and_deletes_last() {

@@ -10,10 +10,10 @@ use crate::api::sqs::errors::{SqsErrorKind, SqsResult};
 use crate::api::sqs::queue_attributes::parse_bool;
 use crate::api::sqs::request::{EncodedParams, FormPairs, query_tree};
 use crate::api::sqs::response::{EncodedResponse, SqsProtocol};
+use crate::api::sqs::throttling::paced_refusal;
 use crate::api::sqs::{Exchange, Sqs};
 use crate::service::{
-    self, CallClass, Caller, DEV_CALLER, OVERLOADED, QueueService, ServiceRefusal,
-    SubscriberRequest,
+    self, CallClass, Caller, DEV_CALLER, QueueService, ServiceRefusal, SubscriberRequest,
 };
 use crate::sns::{DEFAULT_REGION, links, topic_arn};
 
@@ -44,14 +44,15 @@ impl Sqs {
     ) -> SqsResult<EncodedResponse> {
         exchange.protocol = SqsProtocol::Sns;
         exchange.is_body_read = self.buffers.discard(body).await;
-        let (action, shedder) = (parameter(exchange.query, "Action"), self.service.load_shedder());
-        if shedder.sheds(SUBSCRIBER, CallClass::of_action(action)) {
-            shedder.hold_refusal(SUBSCRIBER).await;
-            return Err(SqsErrorKind::RequestThrottled.because(OVERLOADED));
-        }
+
         // This caller has all permissions, so it must make no other call.
         let caller = Caller::keyless(SUBSCRIBER, exchange.origin);
-        let _running = shedder.begin(&caller);
+        if self.service.admit(&caller, CallClass::Other).await.is_err() {
+            return Err(paced_refusal(&self.service, SUBSCRIBER).await);
+        }
+        let _running = self.service.load_shedder().begin(&caller);
+
+        let action = parameter(exchange.query, "Action");
         let params: SnsParams =
             EncodedParams::Query(query_tree(exchange.query.clone())?).decode()?;
         let result = match action {

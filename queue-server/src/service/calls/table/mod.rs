@@ -14,11 +14,12 @@ mod topics;
 
 use tercet_proto::admin::v1::*;
 use tercet_proto::queue::v1::*;
+use tercet_proto::rpc::Rpc;
 
-use super::forwarded_calls::{Handler, handler};
+use super::operations::ServiceOperation;
 use crate::service::cluster::problems::ShardProblemsRequest;
 use crate::service::convert::SettleRequest;
-use crate::service::leader::leader_call::WithAuthor;
+use crate::service::leader::leader_call::{LeaderCall, WithAuthor};
 use crate::service::leader::merging::Group;
 use crate::service::messages::notifications::SignRequest;
 use crate::service::messages::receive::ReturnMessagesRequest;
@@ -26,67 +27,127 @@ use crate::service::queues::admin::{FencedCreateQueue, GetAttributesRequest};
 use crate::service::topics::admin::FencedCreateTopic;
 use crate::service::topics::subscriptions::SubscriberRequest;
 
-/// Each `LeaderCall`, so that a leader can decode it. The most frequent ones come first.
-pub(super) static LEADER_CALLS: &[Handler] = &[
-    handler::<SendRequest>(),
-    handler::<ReceiveRequest>(),
-    handler::<AckRequest>(),
-    handler::<ExtendRequest>(),
-    handler::<ReleaseRequest>(),
-    handler::<SettleRequest>(),
-    handler::<Group<SendRequest>>(),
-    handler::<Group<ReceiveRequest>>(),
-    handler::<Group<SettleRequest>>(),
-    handler::<PublishRequest>(),
-    handler::<SignRequest>(),
-    handler::<ConfirmHalfRequest>(),
-    handler::<TakeTransactionChecksRequest>(),
-    handler::<ListQueuesRequest>(),
-    handler::<GetQueueRequest>(),
-    handler::<WithAuthor<SetQueueAttributesRequest>>(),
-    handler::<DeleteQueueRequest>(),
-    handler::<PurgeQueueRequest>(),
-    handler::<WithAuthor<PutScheduleRequest>>(),
-    handler::<ListSchedulesRequest>(),
-    handler::<DeleteScheduleRequest>(),
-    handler::<PauseScheduleRequest>(),
-    handler::<RunScheduleRequest>(),
-    handler::<MigrateQueueRequest>(),
-    handler::<CancelMigrationRequest>(),
-    handler::<GetMigrationRequest>(),
-    handler::<ListTopicsRequest>(),
-    handler::<GetTopicRequest>(),
-    handler::<SetTopicAttributesRequest>(),
-    handler::<DeleteTopicRequest>(),
-    handler::<WithAuthor<SubscribeRequest>>(),
-    handler::<ListSubscriptionsRequest>(),
-    handler::<GetSubscriptionRequest>(),
-    handler::<WithAuthor<SetSubscriptionRequest>>(),
-    handler::<WithAuthor<UnsubscribeRequest>>(),
-    handler::<SearchRequest>(),
-    handler::<ExplainRequest>(),
-    handler::<FindMessageRequest>(),
-    handler::<TailRequest>(),
-    handler::<ListEventsRequest>(),
-    handler::<InspectQueueRequest>(),
-    handler::<ChangeMessagesRequest>(),
-    handler::<RewindRequest>(),
-    handler::<ListDeadLetterSourcesRequest>(),
-    handler::<ListFlowsRequest>(),
-    handler::<ChangeFlowsRequest>(),
-    handler::<CutInflowRequest>(),
-    handler::<WithAuthor<StartRedriveRequest>>(),
-    handler::<StopRedriveRequest>(),
-    handler::<GetRedriveRequest>(),
-    handler::<OutboxStatusRequest>(),
-    handler::<QueuesRequest>(),
-    handler::<ShardProblemsRequest>(),
-    handler::<AddMemberRequest>(),
-    handler::<PromoteMemberRequest>(),
-    handler::<RemoveMemberRequest>(),
-    handler::<FencedCreateQueue>(),
-    handler::<GetAttributesRequest>(),
-    handler::<ReturnMessagesRequest>(),
-    handler::<FencedCreateTopic>(),
-    handler::<SubscriberRequest>(),
-];
+/// Collects the calls that one entrance of a node has to decode.
+pub(crate) trait CallRegistry: Sized {
+    /// A method of gRPC.
+    fn public<C: ServiceOperation + Rpc>(&mut self) {}
+
+    /// A call that nodes forward to a leader.
+    fn forwarded<C: LeaderCall>(&mut self) {}
+
+    /// A method that is forwarded as it is.
+    fn at_leader<C: ServiceOperation + Rpc + LeaderCall>(&mut self) {
+        self.public::<C>();
+        self.forwarded::<C>();
+    }
+
+    /// A method that is forwarded together with who has called it.
+    fn at_leader_with_author<C: ServiceOperation + Rpc>(&mut self)
+    where
+        WithAuthor<C>: LeaderCall,
+    {
+        self.public::<C>();
+        self.forwarded::<WithAuthor<C>>();
+    }
+}
+
+/// The list of all calls.
+pub(crate) fn register_calls(registry: &mut impl CallRegistry) {
+    registry.at_leader::<SendRequest>();
+    registry.at_leader::<ReceiveRequest>();
+    registry.at_leader::<AckRequest>();
+    registry.at_leader::<ExtendRequest>();
+    registry.at_leader::<ReleaseRequest>();
+    registry.at_leader::<PublishRequest>();
+    registry.at_leader::<ConfirmHalfRequest>();
+    registry.at_leader::<TakeTransactionChecksRequest>();
+    registry.public::<OpenSessionRequest>();
+    registry.public::<LocateRequest>();
+
+    registry.public::<CreateQueueRequest>();
+    registry.at_leader::<ListQueuesRequest>();
+    registry.at_leader::<GetQueueRequest>();
+    registry.at_leader_with_author::<SetQueueAttributesRequest>();
+    registry.at_leader::<DeleteQueueRequest>();
+    registry.at_leader::<PurgeQueueRequest>();
+    registry.at_leader_with_author::<PutScheduleRequest>();
+    registry.at_leader::<ListSchedulesRequest>();
+    registry.at_leader::<DeleteScheduleRequest>();
+    registry.at_leader::<PauseScheduleRequest>();
+    registry.at_leader::<RunScheduleRequest>();
+    registry.at_leader::<MigrateQueueRequest>();
+    registry.at_leader::<CancelMigrationRequest>();
+    registry.at_leader::<GetMigrationRequest>();
+
+    registry.public::<CreateTopicRequest>();
+    registry.at_leader::<ListTopicsRequest>();
+    registry.at_leader::<GetTopicRequest>();
+    registry.at_leader::<SetTopicAttributesRequest>();
+    registry.at_leader::<DeleteTopicRequest>();
+    registry.at_leader_with_author::<SubscribeRequest>();
+    registry.at_leader::<ListSubscriptionsRequest>();
+    registry.at_leader::<GetSubscriptionRequest>();
+    registry.at_leader_with_author::<SetSubscriptionRequest>();
+    registry.at_leader_with_author::<UnsubscribeRequest>();
+
+    registry.public::<PeekRequest>();
+    registry.at_leader::<SearchRequest>();
+    registry.at_leader::<ExplainRequest>();
+    registry.at_leader::<FindMessageRequest>();
+    registry.at_leader::<TailRequest>();
+    registry.at_leader::<ListEventsRequest>();
+    registry.at_leader::<InspectQueueRequest>();
+    registry.at_leader::<ChangeMessagesRequest>();
+    registry.at_leader::<RewindRequest>();
+    registry.at_leader::<ListDeadLetterSourcesRequest>();
+    registry.at_leader::<ListFlowsRequest>();
+    registry.at_leader::<ChangeFlowsRequest>();
+    registry.at_leader::<CutInflowRequest>();
+    registry.at_leader_with_author::<StartRedriveRequest>();
+    registry.at_leader::<StopRedriveRequest>();
+    registry.at_leader::<GetRedriveRequest>();
+
+    registry.public::<CreateKeyRequest>();
+    registry.public::<ListKeysRequest>();
+    registry.public::<RotateKeyRequest>();
+    registry.public::<GrantKeyRequest>();
+    registry.public::<UpdateKeyRequest>();
+    registry.public::<CreateRoleRequest>();
+    registry.public::<RotateDataKeyRequest>();
+    registry.public::<RevokeKeyRequest>();
+    registry.public::<UpdateRoleRequest>();
+    registry.public::<SetQuotaRequest>();
+    registry.public::<ListQuotasRequest>();
+    registry.public::<DeleteQuotaRequest>();
+
+    registry.public::<StatusRequest>();
+    registry.public::<TransferLeaderRequest>();
+    registry.public::<StateHashRequest>();
+    registry.at_leader::<OutboxStatusRequest>();
+    registry.at_leader::<QueuesRequest>();
+    registry.public::<ListProblemsRequest>();
+    registry.public::<GetSettingsRequest>();
+    registry.at_leader::<AddMemberRequest>();
+    registry.at_leader::<PromoteMemberRequest>();
+    registry.at_leader::<RemoveMemberRequest>();
+    registry.public::<AddShardRequest>();
+    registry.public::<DrainRequest>();
+    registry.public::<AcceptTimeRequest>();
+    registry.public::<GiveUpNodesRequest>();
+    registry.public::<RecoverShardRequest>();
+    registry.public::<ReleaseShardRequest>();
+    registry.public::<PauseWritesRequest>();
+    registry.public::<ResumeWritesRequest>();
+
+    registry.forwarded::<SettleRequest>();
+    registry.forwarded::<Group<SendRequest>>();
+    registry.forwarded::<Group<ReceiveRequest>>();
+    registry.forwarded::<Group<SettleRequest>>();
+    registry.forwarded::<SignRequest>();
+    registry.forwarded::<ShardProblemsRequest>();
+    registry.forwarded::<FencedCreateQueue>();
+    registry.forwarded::<GetAttributesRequest>();
+    registry.forwarded::<ReturnMessagesRequest>();
+    registry.forwarded::<FencedCreateTopic>();
+    registry.forwarded::<SubscriberRequest>();
+}

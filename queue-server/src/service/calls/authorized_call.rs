@@ -18,7 +18,7 @@ use crate::service::{
 };
 
 /// A running call whose caller has the permission for it.
-pub(in crate::service) struct AdmittedCall<'a> {
+pub(in crate::service) struct AuthorizedCall<'a> {
     service: &'a QueueService,
     caller: &'a Caller,
     /// The name of the request's type.
@@ -48,9 +48,9 @@ impl Access {
     }
 }
 
-impl<'a> AdmittedCall<'a> {
+impl<'a> AuthorizedCall<'a> {
     /// Refuses: `KeyWrong` or `PermissionDenied`.
-    pub(in crate::service) fn admit(
+    pub(in crate::service) fn new(
         service: &'a QueueService,
         caller: &'a Caller,
         operation: &'static str,
