@@ -186,7 +186,11 @@ pub(crate) fn data_dir_probe(file: File, log: Weak<dyn LogEngine>) -> Probe {
             run_blocking(move || file.write_all_at(b"\n", 0).and_then(|()| file.sync_data()));
         Box::pin(async move {
             let (written, _) = join(write, logged).await;
-            written.map_err(io::Error::other)?
+            match written {
+                // The process is ending, which says nothing about its disk.
+                Err(error) if error.is_cancelled() => std::future::pending().await,
+                written => written.map_err(io::Error::other)?,
+            }
         })
     })
 }
