@@ -33,8 +33,7 @@ impl RocksRows {
         &self,
         bodies: &[BodyRef],
     ) -> Result<Vec<Option<BodyIndexEntry>>, StoreFailure> {
-        let in_memtables: Vec<Option<BodyState>> =
-            bodies.iter().map(|body| self.store.memtables.body(*body)).collect();
+        let in_memtables = self.store.memtables.bodies(bodies);
         let flushed = bodies.iter().zip(&in_memtables).filter(|(_, state)| state.is_none());
         let flushed = flushed.map(|(body, _)| *body);
         let mut flushed = body_index::find_many(&self.db(), flushed)?.into_iter();

@@ -298,6 +298,11 @@ impl Tables {
         self.live_bytes.set(self.active.log_bytes + frozen_bytes);
     }
 
+    fn body(&self, body: BodyRef) -> Option<BodyState> {
+        let frozen = || self.frozen.as_ref()?.bodies.get(&body);
+        self.active.bodies.get(&body).or_else(frozen).map(|entry| entry.state.clone())
+    }
+
     /// The newest version of a row. `to_sort_key` is called only if a memtable may have the row.
     fn row(&self, key: &[u8], to_sort_key: impl FnOnce() -> SortKey) -> Option<Option<Bytes>> {
         let hash = key_hash(key);
@@ -400,9 +405,13 @@ impl Memtables {
 
     /// The newest state of a body. `None` means that the caller must look in RocksDB.
     pub(super) fn body(&self, body: BodyRef) -> Option<BodyState> {
+        self.tables.read_recursive().body(body)
+    }
+
+    /// As [`Self::body`], for many bodies.
+    pub(super) fn bodies(&self, bodies: &[BodyRef]) -> Vec<Option<BodyState>> {
         let tables = self.tables.read_recursive();
-        let frozen = || tables.frozen.as_ref()?.bodies.get(&body);
-        tables.active.bodies.get(&body).or_else(frozen).map(|entry| entry.state.clone())
+        bodies.iter().map(|body| tables.body(*body)).collect()
     }
 
     /// Whether a flush may free the space of bodies.
