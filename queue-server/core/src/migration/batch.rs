@@ -96,7 +96,6 @@ impl BatchBuilder<'_, '_> {
             return Ok(());
         }
         for (delivery, Lease { seq, .. }) in queue.leases.iter().take(max_migration_messages()) {
-            let seq = seq;
             self.add(queue.index.id(seq), |body| MigratingMessage::Leased { delivery, seq, body })?;
         }
         for (id, _) in queue.half_messages.iter_from(MessageId(0)).take(max_migration_messages()) {

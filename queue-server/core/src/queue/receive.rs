@@ -68,7 +68,7 @@ impl Queue {
 
             let mut rest = seqs.as_slice();
             while let Some(run) = self.split_off_run(&mut rest) {
-                match self.deliver(context, run, lease_ms, rows)? {
+                match self.lease_run(context, run, lease_ms, rows)? {
                     Some(leases) => {
                         let leases = leases.iter().zip(run.ids());
                         deliveries.extend(
@@ -189,7 +189,7 @@ impl Queue {
 
     /// Leases messages. Returns `None` if they were received too often: they are parked until the
     /// next tick moves them to the dead-letter queue.
-    fn deliver(
+    fn lease_run(
         &mut self,
         context: &Context,
         run: IndexedRun,

@@ -198,15 +198,7 @@ impl Queue {
 
         let mut results = Vec::with_capacity(settlements.len());
         while let Some(rest @ [next, ..]) = settlements.get(results.len()..) {
-            let (result, count) = if matches!(next.action, SettleAction::SetLease(ms) if ms > MAX_LEASE_MS)
-            {
-                (Err(Refusal::LeaseOutOfRange), 1)
-            } else if let Some((leases, messages)) = self.first_valid_run(rest, context.now) {
-                (self.settle_run(context, leases, messages, next.action, rows), leases.count)
-            } else {
-                (self.settle_late(context, *next, rows), 1)
-            };
-
+            let (result, count) = self.settle_next(context, rest, rows);
             let may_arrive = awaited_below.is_some_and(|number| next.receipt < number);
             let refusal = match result {
                 // A consumer takes a missing message for deleted.
@@ -220,6 +212,26 @@ impl Queue {
             Some(deadline) => Reply::Extended { deadline, results },
             None => Reply::Settled { results },
         })
+    }
+
+    /// Applies the first of `settlements`, and those that continue it. Returns their result and their number.
+    fn settle_next(
+        &mut self,
+        context: &Context,
+        settlements: &[Settlement],
+        rows: &mut Rows,
+    ) -> (Result<(), Refusal>, u64) {
+        let next = *settlements.first().expect("a settlement is left");
+        if matches!(next.action, SettleAction::SetLease(ms) if ms > MAX_LEASE_MS) {
+            return (Err(Refusal::LeaseOutOfRange), 1);
+        }
+
+        match self.first_valid_run(settlements, context.now) {
+            Some((leases, messages)) => {
+                (self.settle_run(context, leases, messages, next.action, rows), leases.count)
+            }
+            None => (self.settle_late(context, next, rows), 1),
+        }
     }
 
     /// The run of leases to which the first settlements do the same, and its messages. Returns `None` if the first

@@ -304,6 +304,11 @@ impl Queue {
     ) -> u64 {
         let first = run.first().expect("a run has a message");
         let count = run.len() as u64;
+        assert!(
+            run.iter().zip(first.id.0..).all(|(row, id)| row.id.0 == id),
+            "the ids of a run are consecutive"
+        );
+
         let first_seq = self.lanes.append(lane, count, first.enqueued);
         self.index.append(first_seq, MessageRun { id: first.id, count }, is_packed);
 
