@@ -98,12 +98,12 @@ impl History {
         fs::rename(new_path, dir.join(FILE))
     }
 
-    pub(super) fn add(&mut self, round: Round, kills: Vec<FaultRecord>) {
+    pub(super) fn add(&mut self, round: Round, kills: Vec<FaultRecord>, crashes: Vec<String>) {
         self.rounds.push(round);
         self.kills += kills.len();
         self.leader_kills +=
             kills.iter().filter(|kill| kill.led_shards.contains(&FIRST_SHARD)).count();
-        self.node_errors.extend(kills.into_iter().flat_map(|kill| kill.errors));
+        self.node_errors.extend(kills.into_iter().flat_map(|kill| kill.errors).chain(crashes));
     }
 
     /// The messages whose sends were confirmed.
@@ -153,13 +153,13 @@ impl History {
 
     fn accounting(&self) -> Goal {
         let mut detail = format!(
-            "{} lost, {} doubled, {} delivered after their acknowledgement",
+            "{} missing, {} doubled, {} delivered after their acknowledgement",
             self.total(|messages| messages.lost),
             self.total(|messages| messages.duplicated),
             self.total(|messages| messages.delivered_after_ack)
         );
         if self.rounds.iter().any(|round| !round.messages.is_drained) {
-            detail.push_str("; the queue has stalled");
+            detail.push_str("; the last round has ended early");
         }
         Goal::new("accounting", self.rounds.iter().all(|round| round.messages.is_correct()), detail)
     }

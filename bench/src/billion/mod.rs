@@ -9,7 +9,6 @@
 
 mod history;
 
-use std::cell::RefCell;
 use std::convert::Infallible;
 use std::fs::File;
 use std::path::PathBuf;
@@ -27,10 +26,11 @@ use tercet_load::engine::LoadShape;
 use tercet_load::queue::{QueueLoad, QueueLoadShape};
 use tercet_load::tercet_queue::TercetQueue;
 use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::history::{History, Round, Sample};
-use crate::faults::{Fault, FaultRecord, strike};
+use crate::faults::{Fault, FaultRecord, start_stopped_nodes, strike};
 use crate::queue_benchmark::connect;
 use crate::temporary_cluster::NodeUsage;
 
@@ -39,7 +39,7 @@ const SHAPE: QueueLoadShape = QueueLoadShape {
     producers: LoadShape { clients: 4, window: 4, rate: 0 },
     consumers: 8,
     batch: MAX_MESSAGES_PER_CALL,
-    // That of a credit.
+    // The size of a red packet's credit.
     size: 200,
     waits_for_consumers: true,
 };
@@ -124,7 +124,7 @@ impl Billion {
             .await
             .map_err(Error::call("prepare the queue"))?;
 
-        let kills = RefCell::default();
+        let kills = Mutex::default();
         tokio::select! {
             result = self.run_rounds(directory, history, &kills) => result,
             Err(error) = self.kill_nodes(directory, &kills) => Err(error),
@@ -134,17 +134,20 @@ impl Billion {
     async fn kill_nodes(
         &self,
         directory: &ClusterDir,
-        kills: &RefCell<Vec<FaultRecord>>,
+        kills: &Mutex<Vec<FaultRecord>>,
     ) -> Result<Infallible, Error> {
         let mut last_kill = Instant::now();
         loop {
             sleep(self.kill_every.saturating_sub(last_kill.elapsed())).await;
             last_kill = Instant::now();
 
+            // The lock keeps the end of a round from taking this node for crashed.
+            let mut kills = kills.lock().await;
             let kill =
                 strike(Fault::Kill, directory, (NodeKind::Queue, 0), DOWNTIME, last_kill).await?;
-            output::note(&format!("Killed node {}, and started it again.", kill.node));
-            kills.borrow_mut().push(kill);
+            output::note(&format!("Killed node {}.", kill.node));
+            kill.errors.iter().for_each(|error| output::note(&format!("error: {error}")));
+            kills.push(kill);
         }
     }
 
@@ -152,7 +155,7 @@ impl Billion {
         &self,
         directory: &ClusterDir,
         history: &mut History,
-        kills: &RefCell<Vec<FaultRecord>>,
+        kills: &Mutex<Vec<FaultRecord>>,
     ) -> Result<(), Error> {
         while !history.is_over(self.messages) {
             let clients =
@@ -161,7 +164,10 @@ impl Billion {
             let load = QueueLoad::new(clients.collect(), SHAPE, Vec::new());
 
             let round = self.watch_round(directory, &load, history.messages()).await?;
-            history.add(round, kills.take());
+
+            let mut kills = kills.lock().await;
+            let crashes = start_stopped_nodes(directory, None).await?;
+            history.add(round, std::mem::take(&mut kills), crashes);
             history.save(&self.dir)?;
         }
         Ok(())
@@ -191,31 +197,37 @@ impl Billion {
             ));
             samples.push(sample);
 
-            if let Ok(is_drained) = end {
-                let messages = load.messages().lock().counts(Duration::ZERO, is_drained?);
-                return Ok(Round { messages, samples });
-            }
-
             if sample.sent + sample.acknowledged > 0 {
                 last_progress = now.time;
-            } else if last_progress.elapsed() > STALL_TIMEOUT {
-                return Ok(Round {
-                    messages: load.messages().lock().counts(STALL_TIMEOUT, false),
-                    samples,
-                });
+            }
+
+            // A failure ends the round at once, so that no interruption can hide it.
+            let messages = load.messages().lock().counts(Duration::ZERO, end == Ok(true));
+            let has_failed = messages.duplicated + messages.delivered_after_ack > 0
+                || last_progress.elapsed() > STALL_TIMEOUT;
+            if end.is_ok() || has_failed {
+                return Ok(Round { messages, samples });
             }
             before = now;
         }
     }
 
-    /// Returns whether the queue is empty at the end.
-    async fn run_phases(&self, load: &QueueLoad<TercetQueue>) -> Result<bool, Error> {
+    /// Returns `false` if the queue has stalled.
+    async fn run_phases(&self, load: &QueueLoad<TercetQueue>) -> bool {
         let total = BACKLOGS_PER_ROUND * self.backlog;
-        load.end_to_end(until_confirmed(load, total - 2 * self.backlog), MAX_IDLE).await;
-        load.fill_to(self.backlog, MAX_IDLE).await.map_err(Error::call("fill the queue"))?;
+        let (_, is_drained) =
+            load.end_to_end(until_confirmed(load, total - 2 * self.backlog), MAX_IDLE).await;
+        if !is_drained {
+            return false;
+        }
+
+        if let Err(error) = load.fill_to(self.backlog, MAX_IDLE).await {
+            output::note(&format!("error: the queue has stopped taking sends {error}"));
+            return false;
+        }
 
         let (_, is_drained) = load.end_to_end(until_confirmed(load, total), MAX_IDLE).await;
-        Ok(is_drained)
+        is_drained
     }
 }
 
