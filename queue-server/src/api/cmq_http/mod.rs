@@ -155,7 +155,8 @@ impl CmqHttp {
     /// Only a receive ends then.
     async fn run(&self, call: SignedCall) -> CmqResult<Fields> {
         let SignedCall { action, pairs, caller, body_bytes, idempotency_key } = call;
-        let permit = self.charge(&caller, body_bytes)?;
+        // A call that waits for its turn is charged. But shedding comes first, because it paces the refusals.
+        let permit = self.charge(&caller, body_bytes);
         if let Err(throttled) =
             self.cmq.service.admit(&caller, CallClass::of_action(action.name)).await
         {
@@ -165,6 +166,7 @@ impl CmqHttp {
             }
             return Err(throttled.into());
         }
+        let permit = permit?;
 
         let (reply, replied) = oneshot::channel();
         let (_connection, client) = DisconnectSignal::new();

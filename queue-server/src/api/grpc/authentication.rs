@@ -107,8 +107,8 @@ impl CallAuthentication {
 
 fn class_of(path: &str) -> CallClass {
     match path.rsplit('/').next().unwrap_or_default() {
-        _ if path.starts_with(ADMIN_SERVICES) || path.starts_with(REFLECTION) => CallClass::Exempt,
-        "Consume" | "Exchange" => CallClass::Exempt,
+        _ if path.starts_with(ADMIN_SERVICES) || path.starts_with(REFLECTION) => CallClass::Admin,
+        "Consume" | "Exchange" => CallClass::Stream,
         "Receive" | "Locate" | "OpenSession" => CallClass::Receive,
         "Ack" | "Extend" | "Release" => CallClass::Settle,
         _ => CallClass::Other,

@@ -313,8 +313,8 @@ impl Sqs {
             .await
     }
 
-    /// The name that a request claims, if admission would shed its call anyway. Such a refusal must cost little,
-    /// so it precedes the body and the check of the signature. Only in JSON is the action known so early.
+    /// The fast path of load shedding, before the body is read and the signature is checked. Only JSON names its action
+    /// so early. If the call is shed, returns the name that its caller claims.
     fn shed_early(&self, exchange: &Exchange<'_>, claimed: Option<&SigV4<'_>>) -> Option<String> {
         let class = CallClass::of_action(json_action(exchange.parts));
         if exchange.protocol != SqsProtocol::Json || class != CallClass::Other {

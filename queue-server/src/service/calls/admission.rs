@@ -51,7 +51,9 @@ impl QueueService {
             return Err(Throttled::Overloaded);
         }
 
-        if class != CallClass::Other && caller.take_turn(MAX_TURN_WAIT).await {
+        let is_of_consumer =
+            matches!(class, CallClass::Receive | CallClass::Settle | CallClass::Stream);
+        if is_of_consumer && caller.take_turn(MAX_TURN_WAIT).await {
             return Ok(());
         }
         caller.count_call().map_err(Throttled::OverRateLimit)

@@ -7,8 +7,8 @@
 //!                                            └─ group refused, or no message ──────┘
 //! ```
 //!
-//! A group waits for no timer, only for the other tasks that are ready to run. It takes the usual way of
-//! a call and no other. Long polls, and following a queue that has moved, are left to the way alone.
+//! A group waits for no timer, only for the other tasks that are ready to run. A call that has to wait for
+//! messages, or to follow a queue that has moved, leaves its group. The leader runs a single call as a batch of one.
 //!
 //! Invariant: a call goes on alone only if the group has not applied it, or if it is repeatable.
 
@@ -42,8 +42,15 @@ const MAX_WEIGHT: usize = 16;
 /// The result of each call of a group, in their order. A call without one has changed nothing.
 pub(in crate::service) type Results<C> = Vec<Option<ServiceResult<<C as RequestMessage>::Reply>>>;
 
+/// The result of a batch of one call.
+pub(in crate::service) fn only_result<R>(
+    mut results: Vec<Option<ServiceResult<R>>>,
+) -> ServiceResult<R> {
+    results.pop().flatten().expect("a single command has a reply")
+}
+
 /// A call for a queue that can share a command with others of its type. Its [`Group`] must be in the
-/// list `LEADER_CALLS`.
+/// list of `register_calls`.
 pub(in crate::service) trait Mergeable: LeaderCall {
     /// The name under which a group is forwarded.
     const GROUP_NAME: &'static str;

@@ -27,58 +27,56 @@ impl ShardLeader<'_> {
     ) -> ServiceResult<Applied<Reply>> {
         if command.has_bodies() {
             // Boxed, so that the future of a delete has no room for a second command.
-            return self.propose_sealed(request, command.clone(), |_| {}).boxed().await;
+            return self.propose_sealed(request, command.clone()).boxed().await;
         }
         let proposed = self.enqueue(request, command).await?;
         self.wait_for_reply(proposed.reply, command).await
     }
 
-    /// As [`Self::propose`], without a copy of the command. `on_enqueued` runs when the command has its
-    /// place in the log's order.
-    pub(in crate::service) async fn propose_sealed(
+    /// As [`Self::propose`], for a command with bodies.
+    async fn propose_sealed(
         self,
         request: RequestId,
         command: Command,
-        on_enqueued: impl FnOnce(&Proposed),
     ) -> ServiceResult<Applied<Reply>> {
         let command = self.seal(command).await?;
         let proposed = self.enqueue(request, &command).await?;
-        on_enqueued(&proposed);
         self.wait_for_reply(proposed.reply, &command).await
     }
 
-    /// Proposes commands for one queue as one. Returns the reply to each, and their log entry. The last
-    /// commands may have no reply, see [`Command::Merged`].
-    pub(in crate::service) async fn propose_merged(
+    /// Proposes the commands of a batch of calls for one queue, which often has only one. Calls with a `request` id
+    /// are never batched with others. `on_enqueued` runs when the batch has its place in the log's order.
+    ///
+    /// Returns the reply to each command, and their log entry. The last ones may have none, see [`Command::Merged`].
+    pub(in crate::service) async fn propose_batch(
         self,
+        request: RequestId,
         commands: Vec<Command>,
         on_enqueued: impl FnOnce(&Proposed),
     ) -> ServiceResult<(Vec<Reply>, Commit)> {
-        let mut command = Command::Merged { commands };
+        let mut command = match <[Command; 1]>::try_from(commands) {
+            Ok([only]) => only,
+            Err(commands) => Command::Merged { commands },
+        };
         if command.has_bodies() {
             command = self.seal(command).await?;
         }
-        // A limit that refuses the whole is not recorded, because it may still admit each part.
-        let proposed = self.admit(RequestId::NONE, &command).await?;
+
+        let proposed = self.enqueue(request, &command).await?;
         on_enqueued(&proposed);
         let applied = self.shard.wait_for_reply(proposed.reply).await?;
-        let Reply::Merged { replies } = applied.reply else { return Err(applied.reply.into()) };
+
+        let replies = match applied.reply {
+            Reply::Merged { replies } => replies,
+            refusal if matches!(command, Command::Merged { .. }) => return Err(refusal.into()),
+            reply => vec![reply],
+        };
         for reply in &replies {
             if let Reply::Refused(refusal) = reply {
                 self.record_limit(&command, &(*refusal).into());
             }
         }
         Ok((replies, applied.commit))
-    }
-
-    /// Proposes a receive, whose caller waits for the reply by itself.
-    pub(in crate::service) async fn start_receive(
-        self,
-        request: RequestId,
-        receive: &Command,
-    ) -> ServiceResult<PendingReply> {
-        assert!(!receive.has_bodies(), "only `propose_sealed` proposes bodies");
-        Ok(self.enqueue(request, receive).await?.reply)
     }
 
     /// Encrypts the bodies of a command.
@@ -89,13 +87,17 @@ impl ShardLeader<'_> {
     }
 
     async fn enqueue(self, request: RequestId, command: &Command) -> ServiceResult<Proposed> {
-        self.admit(request, command).await.inspect_err(|error| self.record_limit(command, error))
-    }
-
-    async fn admit(self, request: RequestId, command: &Command) -> ServiceResult<Proposed> {
         let node = self.service.node();
         ensure_upgraded(QueueMachine::required_level(command) <= node.replica().feature_level())?;
-        node.quotas.propose(self.shard, request, command).await
+
+        let proposed = node.quotas.propose(self.shard, request, command).await;
+        // A limit that refuses a whole batch may still let each of its calls pass.
+        if let Err(error) = &proposed
+            && !matches!(command, Command::Merged { .. })
+        {
+            self.record_limit(command, error);
+        }
+        proposed
     }
 
     async fn wait_for_reply(

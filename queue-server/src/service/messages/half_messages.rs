@@ -17,8 +17,8 @@ use crate::service::convert::stored_message;
 use crate::service::error::{ServiceRefusal, ServiceResult, flatten};
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::messages::delivery::{ReplyBudget, messages_per_reply, read_after_change};
 use crate::service::messages::receive::poll_until_closing;
-use crate::service::messages::receive::{ReplyBudget, messages_per_reply, read_after_change};
 use crate::service::state::QueueService;
 
 /// Checks become due by time alone, so a wait polls for them at this interval.

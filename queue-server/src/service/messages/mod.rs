@@ -2,6 +2,7 @@
 
 pub(super) mod by_id;
 mod cron;
+pub(super) mod delivery;
 pub(super) mod half_messages;
 pub(super) mod history;
 pub(super) mod notifications;

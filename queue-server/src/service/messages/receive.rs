@@ -1,5 +1,10 @@
 //! Receives. A receive leases messages to a consumer, and may wait for them in a long poll.
 //!
+//! ```text
+//!  a call: wait for messages ─┬─> lease ───────────────┬─> deliver: read them, and give each call its own
+//!  a group of calls ──────────┘   or a send has leased ┘
+//! ```
+//!
 //! A long poll waits at the leader of the queue's shard, because the leader sees new messages
 //! first. A receive is a write, so one that would find nothing is not proposed to the log.
 
@@ -9,30 +14,27 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use tercet_machine::{RequestId, StoreFailure};
-use tercet_proto::limits::{MAX_MESSAGES_PER_CALL, MAX_REPLY_BYTES, MAX_WAIT_MS};
+use tercet_machine::RequestId;
+use tercet_proto::limits::{MAX_MESSAGES_PER_CALL, MAX_WAIT_MS};
 use tercet_proto::queue::v1::{self as wire, Message, ReceiveReply, ReceiveRequest};
 use tercet_proto::sqs::{DEFAULT_REGION, MAX_RECEIVED_MESSAGES};
 use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::{
-    Attributes, Command, DeliveryNumber, LeasedMessage, QueueId, QueueMachine, Refusal, Reply,
-    SettleAction,
+    Attributes, Command, LeasedMessage, QueueId, QueueMachine, Refusal, Reply,
 };
 use tercet_replica::limits::MAX_WRITE_PAUSE;
-use tercet_replica::{Applied, Commit, ProposeError, RaftGroup, ReadError, View};
-use tokio::runtime::Handle;
+use tercet_replica::{Commit, ProposeError, RaftGroup, View};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::service::access::data_keys::{DataKeys, NO_DATA_KEY};
-use crate::service::convert::delivered_message;
 use crate::service::error::{
     ServiceError, ServiceRefusal, ServiceResult, ensure_honoured, flatten,
 };
-use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::merging::{Results, at_leader_merged};
 use crate::service::leader::shard_leader::ShardLeader;
-use crate::service::leader::shard_leader::check_refusal;
+use crate::service::messages::delivery::{
+    ReplyBudget, Undelivered, messages_per_reply, read_messages,
+};
 use crate::service::messages::notifications::{NotificationReader, wrap_in_notifications};
 use crate::service::messages::spans::record_receives;
 use crate::service::metrics::request_counters::CountedRequest;
@@ -41,9 +43,6 @@ use crate::service::parts::waiters::{
 };
 use crate::service::state::QueueService;
 
-/// The number of messages that are read from the store at once. Adjacent messages share rows, and
-/// reading stops early when the reply is full.
-const READ_BATCH_SIZE: usize = 32;
 /// How long a closing node lets a poll run, so that one that has found messages delivers them.
 const CLOSING_GRACE: Duration = Duration::from_millis(250);
 /// The shortest lease of a standing receive. Its first messages wait for its last command, which a
@@ -60,117 +59,6 @@ const MAX_LATE_ATTEMPTS: u32 = 16;
 const MAX_TICK_WAIT: Duration = Duration::from_millis(250);
 /// One tick ends the last lease of a message, and one moves it after the receive has passed it over.
 const MAX_AWAITED_TICKS: u32 = 2;
-
-/// An estimate of what a message adds to a reply besides its body.
-const MESSAGE_FIELDS_BYTES: u64 = 512;
-
-/// The bytes left for messages in a reply. A queue may hold messages above its size limit: dead
-/// letters of another queue, or messages sent before the limit was lowered.
-pub(crate) struct ReplyBudget(usize);
-
-impl Default for ReplyBudget {
-    fn default() -> Self {
-        const OTHER_FIELDS_BYTES: usize = 1_024;
-        Self(MAX_REPLY_BYTES - OTHER_FIELDS_BYTES)
-    }
-}
-
-impl ReplyBudget {
-    /// Reserves room for a message and returns whether it fits. After the first failure, nothing
-    /// fits.
-    pub(crate) fn try_reserve(&mut self, message: &impl tercet_proto::Message) -> bool {
-        // The protobuf tag and length prefix, and the receipt and the two UUIDs that are added later.
-        const ADDED_BYTES: usize = 160;
-        let left = self.0.checked_sub(message.encoded_len() + ADDED_BYTES);
-        self.0 = left.unwrap_or(0);
-        left.is_some()
-    }
-}
-
-/// Leased messages that have not been handed to the consumer yet. Dropping this value returns them
-/// to the queue.
-pub(crate) struct Undelivered {
-    service: QueueService,
-    /// The queue to return the messages to. If it is `None`, the messages stay leased, so that a
-    /// retry with the same request id or idempotency key gets them.
-    queue: Option<String>,
-    messages: Vec<Message>,
-}
-
-impl Undelivered {
-    pub(crate) fn new(service: &QueueService, queue: String, messages: Vec<Message>) -> Self {
-        Self { service: service.clone(), queue: Some(queue), messages }
-    }
-
-    /// Hands the messages to the consumer; they are no longer returned on drop.
-    pub(crate) fn deliver(mut self) -> Vec<Message> {
-        std::mem::take(&mut self.messages)
-    }
-}
-
-impl Drop for Undelivered {
-    fn drop(&mut self) {
-        let delivery_numbers: Vec<u64> =
-            self.messages.iter().map(|message| message.delivery_number).collect();
-        let Some(queue) = self.queue.take().filter(|_| !delivery_numbers.is_empty()) else {
-            return;
-        };
-        // Without a runtime the process is ending, and the leases end soon.
-        let Ok(runtime) = Handle::try_current() else { return };
-        let service = self.service.clone();
-        runtime.spawn(async move {
-            // If this fails they are received again when their leases end.
-            let _ = undo_receives(&service, queue, delivery_numbers).await;
-        });
-    }
-}
-
-/// Returns messages to their queue as if they had not been received. Only nodes send it.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(in crate::service) struct ReturnMessagesRequest {
-    #[prost(string, tag = "1")]
-    pub(in crate::service) queue: String,
-    #[prost(uint64, repeated, tag = "2")]
-    delivery_numbers: Vec<u64>,
-}
-
-/// The queue that a receive waits for.
-struct QueueSource<'a> {
-    shard: &'a RaftGroup<QueueMachine>,
-    receive: &'a Receive,
-}
-
-impl MessageSource for QueueSource<'_> {
-    fn ready(&self) -> ServiceResult<ReadyMessages> {
-        if !self.shard.is_leader() {
-            return Err(self.shard.leader().into());
-        }
-        // An earlier attempt with the same request id may be applied while this one waits. The
-        // messages that it leased are no longer ready, so this attempt must be proposed at once to
-        // get the same reply.
-        if !self.receive.is_valid || !self.shard.is_new(self.receive.request) {
-            return Ok(ReadyMessages::Propose);
-        }
-        // If the queue is gone, the state machine refuses the command under the request id.
-        let ready = self.shard.with_machine(|machine| machine.ready(self.receive.queue))?;
-        Ok(ready.map_or(ReadyMessages::Propose, ReadyMessages::Count))
-    }
-
-    fn standing_receive(&self) -> Option<StandingReceive> {
-        let Receive { key, request, count, lease_ms, .. } = *self.receive;
-        let is_lease_long = Duration::from_millis(lease_ms) >= MIN_STANDING_LEASE;
-        (request == RequestId::NONE && is_lease_long)
-            .then(|| StandingReceive::new(count, lease_ms, key))
-    }
-
-    fn applied(&self) -> watch::Receiver<u64> {
-        self.shard.applied_index()
-    }
-
-    async fn deposed(&self) {
-        self.shard.wait_until_deposed().await;
-    }
-}
 
 pub(in crate::service) async fn receive(
     service: &QueueService,
@@ -205,15 +93,6 @@ pub(in crate::service) async fn receive_notifications_in(
     Ok(reply)
 }
 
-/// Returns leased messages to their queue as if they had not been received. It checks no permission.
-pub(crate) async fn undo_receives(
-    service: &QueueService,
-    queue: String,
-    delivery_numbers: Vec<u64>,
-) -> ServiceResult<()> {
-    at_leader(service, ReturnMessagesRequest { queue, delivery_numbers }).await
-}
-
 /// Runs a poll that may wait at another node. When this node closes, the poll is cancelled and
 /// ends empty. With a `request` id its outcome is unknown instead, because the messages of such
 /// a poll stay leased for its retry.
@@ -243,6 +122,7 @@ pub(in crate::service) async fn receive_in(
     let service = leader.service;
     let is_poll = call.wait_ms != Some(0);
     let chaos = service.duplicates().map(|duplicates| (duplicates, call.queue.clone()));
+
     let mut messages = match take_messages(leader, call).await {
         // A stopping node has transferred its leadership.
         Err(ServiceError::NotLeader { .. })
@@ -252,6 +132,7 @@ pub(in crate::service) async fn receive_in(
         }
         received => received?,
     };
+
     if let Some((duplicates, queue)) = chaos {
         duplicates.after_receive(&queue, &mut messages);
     }
@@ -271,6 +152,7 @@ pub(in crate::service) async fn receive_together(
     if messages_to_lease(shard, queue, wanted)? < wanted {
         return Ok(Vec::new());
     }
+
     let waiter = service.waiters().join(shard.id(), queue);
     let Some(reservation) = waiter.reserve_spare(ready, wanted) else { return Ok(Vec::new()) };
     let mut spare = reservation.count();
@@ -281,46 +163,17 @@ pub(in crate::service) async fn receive_together(
         spare = spare.saturating_sub(call.max_messages.into());
         has_message.then_some(command)
     });
-    let began = std::time::Instant::now();
-    let (replies, commit) = leader.propose_merged(commands.collect(), |_| {}).await?;
+    let leases = lease(leader, RequestId::NONE, commands.collect()).await?;
     drop(reservation);
+    let Some(leases) = leases else { return Ok(Vec::new()) };
 
-    let mut deliveries = Vec::with_capacity(replies.len());
-    let mut counts = Vec::with_capacity(replies.len());
-    let mut needs_tick = false;
-    for reply in replies {
-        let before = deliveries.len();
-        if let Reply::Received { deliveries: own, has_passed_over } = reply {
-            deliveries.extend(own);
-            needs_tick |= has_passed_over;
-        }
-        counts.push(deliveries.len() - before);
-    }
-    let node = service.node();
-    let messages = read_messages(leader, queue, &deliveries).await?;
-    record_receives(node.replica(), &calls[0].queue, &messages, commit, began);
-    if needs_tick {
-        wait_for_tick(shard, queue).await;
-    }
-
-    let mut messages = messages.into_iter().peekable();
-    let mut unassigned = &deliveries[..];
-    let results = calls.iter().zip(counts).map(|(call, count)| {
-        let own = unassigned.split_off(..count)?;
-        // Messages that have gone meanwhile, or have returned to the queue, are missing.
-        let own_messages = own
-            .iter()
-            .filter_map(|it| messages.next_if(|next| next.delivery_number == it.receipt.0));
-        let reply = ReceiveReply { messages: own_messages.collect() };
-        if reply.messages.is_empty() {
-            return None;
-        }
-        node.consumers.record_receive((shard.id(), queue), &call.consumer);
-        node.consumers.record_deliveries(shard, queue, &call.consumer, own);
-        service.taps().record((shard.id(), queue), &reply.messages);
-        Some(Ok(reply))
-    });
-    Ok(results.collect())
+    // A call without messages goes on alone.
+    let replies = deliver(leader, queue, calls, leases).await?.into_iter();
+    Ok(replies
+        .map(
+            |messages| if messages.is_empty() { None } else { Some(Ok(ReceiveReply { messages })) },
+        )
+        .collect())
 }
 
 pub(in crate::service) fn count_receive(
@@ -370,8 +223,10 @@ async fn take_in_task(
         let received = received.map(|messages| receive.finish(leader, messages));
         let queue = (!receive.is_repeatable()).then_some(receive.call.queue);
         // If the caller is gone, dropping the messages returns them to the queue.
-        let _ = reply.send(received.map(|messages| Undelivered { service, queue, messages }));
+        let _ = reply
+            .send(received.map(|messages| Undelivered::returning_to(service, queue, messages)));
     });
+
     let lost = || Err(ServiceError::unknown("the receive ended without an answer"));
     Ok(replied.await.unwrap_or_else(|_| lost())?.deliver())
 }
@@ -400,10 +255,12 @@ impl Receive {
         if call.wait_ms.is_some_and(|wait| wait > MAX_WAIT_MS) {
             return Err(ServiceRefusal::WaitTooLong.into());
         }
+
         let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
         let max_count = call.max_messages as usize;
         count_receive(leader, queue, &call);
         leader.service.node().consumers.record_receive((shard.id(), queue), &call.consumer);
+
         let key = IdempotencyKey::parse(&call.idempotency_key)?;
         let is_valid = (1..=MAX_MESSAGES_PER_CALL).contains(&max_count);
         let defaults = shard.with_machine(|machine| match machine.attributes(queue) {
@@ -414,6 +271,7 @@ impl Receive {
         let wait_ms = if is_valid { call.wait_ms.unwrap_or(defaults.wait_ms) } else { 0 };
         let wait = Duration::from_millis(wait_ms.into());
         let until = Instant::now() + wait;
+
         // An invalid count stays, so that the command is refused.
         let count = if is_valid && call.max_messages > defaults.messages_per_reply {
             messages_to_lease(shard, queue, call.max_messages)?
@@ -447,11 +305,13 @@ impl Receive {
         {
             return read_messages(leader, queue, &deliveries).await;
         }
+
         let mut is_repeat = std::mem::take(&mut self.is_repeat);
         let source = QueueSource { shard, receive: self };
         let command = Command::receive(queue, self.key, count, self.call.lease_ms);
         service.waiters().listen_to(shard);
         let waiter = service.waiters().join(shard.id(), queue);
+
         let mut ticks = 0..MAX_AWAITED_TICKS;
         let mut attempts = Attempts::default();
         loop {
@@ -460,6 +320,7 @@ impl Receive {
             } else {
                 waiter.wait(&source, count, until, &mut cancelled).await?
             };
+
             let leases = match wait_result {
                 WaitResult::NoMessages => {
                     if ticks.next().is_some() && wait_for_tick(shard, queue).await {
@@ -471,14 +332,19 @@ impl Receive {
                     Err(Refusal::TooManyLeased.into())
                 }
                 WaitResult::Piggybacked(receives, _reservation) => {
-                    collect_leases(shard, receives).await
+                    piggybacked_leases(shard, receives).await
                 }
                 WaitResult::Propose(_reservation) => {
-                    propose_receive(leader, request, &command).await
+                    lease(leader, request, vec![command.clone()]).await
                 }
             };
+
             match leases {
-                Ok(Some(leases)) => return self.read(leader, leases).await,
+                Ok(Some(leases)) => {
+                    let mut replies =
+                        deliver(leader, queue, std::slice::from_ref(&self.call), leases).await?;
+                    return Ok(replies.pop().unwrap_or_default());
+                }
                 // Another receive took the messages first, or the sends added no ready message. A
                 // call without a request id waits again. A call with one ends here, because any
                 // reply uses up the id.
@@ -502,28 +368,6 @@ impl Receive {
         }
     }
 
-    async fn read(
-        &self,
-        leader: ShardLeader<'_>,
-        GrantedLeases { deliveries, commit, began, needs_tick }: GrantedLeases,
-    ) -> ServiceResult<Vec<Message>> {
-        let node = leader.service.node();
-        let messages = read_messages(leader, self.queue, &deliveries).await?;
-        node.consumers.record_deliveries(
-            leader.shard,
-            self.queue,
-            &self.call.consumer,
-            &deliveries,
-        );
-        leader.service.taps().record((leader.shard.id(), self.queue), &messages);
-        record_receives(node.replica(), &self.call.queue, &messages, commit, began);
-        // Only after the read, because that tick may also move a message with a lease of no duration.
-        if needs_tick {
-            wait_for_tick(leader.shard, self.queue).await;
-        }
-        Ok(messages)
-    }
-
     /// Counts the receive if it is empty.
     fn finish(&self, leader: ShardLeader<'_>, messages: Vec<Message>) -> Vec<Message> {
         if messages.is_empty() {
@@ -531,6 +375,44 @@ impl Receive {
             leader.service.node().request_counters().count(leader.shard.id(), self.queue.0, empty);
         }
         messages
+    }
+}
+
+/// The queue that a receive waits for.
+struct QueueSource<'a> {
+    shard: &'a RaftGroup<QueueMachine>,
+    receive: &'a Receive,
+}
+
+impl MessageSource for QueueSource<'_> {
+    fn ready(&self) -> ServiceResult<ReadyMessages> {
+        if !self.shard.is_leader() {
+            return Err(self.shard.leader().into());
+        }
+        // An earlier attempt with the same request id may be applied while this one waits. The
+        // messages that it leased are no longer ready, so this attempt must be proposed at once to
+        // get the same reply.
+        if !self.receive.is_valid || !self.shard.is_new(self.receive.request) {
+            return Ok(ReadyMessages::Propose);
+        }
+        // If the queue is gone, the state machine refuses the command under the request id.
+        let ready = self.shard.with_machine(|machine| machine.ready(self.receive.queue))?;
+        Ok(ready.map_or(ReadyMessages::Propose, ReadyMessages::Count))
+    }
+
+    fn standing_receive(&self) -> Option<StandingReceive> {
+        let Receive { key, request, count, lease_ms, .. } = *self.receive;
+        let is_lease_long = Duration::from_millis(lease_ms) >= MIN_STANDING_LEASE;
+        (request == RequestId::NONE && is_lease_long)
+            .then(|| StandingReceive::new(count, lease_ms, key))
+    }
+
+    fn applied(&self) -> watch::Receiver<u64> {
+        self.shard.applied_index()
+    }
+
+    async fn deposed(&self) {
+        self.shard.wait_until_deposed().await;
     }
 }
 
@@ -564,35 +446,18 @@ impl Attempts {
     }
 }
 
-async fn propose_receive(
-    leader: ShardLeader<'_>,
-    request: RequestId,
-    command: &Command,
-) -> ServiceResult<Option<GrantedLeases>> {
-    let began = std::time::Instant::now();
-    let reply = leader.start_receive(request, command).await?;
-    collect_leases(leader.shard, [ProposedReceive { reply, began }]).await
-}
-
 /// Waits for [`LIMIT_PAUSE`]. Returns whether the poll goes on.
 async fn pause(until: Instant, cancelled: impl Future<Output = ()>) -> bool {
     let is_cancelled = timeout_at(until.min(Instant::now() + LIMIT_PAUSE), cancelled).await.is_ok();
     !is_cancelled && Instant::now() < until
 }
 
-pub(in crate::service) async fn return_messages_in(
-    leader: ShardLeader<'_>,
-    ReturnMessagesRequest { queue, delivery_numbers }: ReturnMessagesRequest,
-) -> ServiceResult<()> {
-    let shard = leader.shard;
-    let (queue, _) = leader.resolve_ids(&queue, None).await?;
-    return_messages(shard, queue, delivery_numbers.into_iter().map(DeliveryNumber)).await
-}
-
-/// The messages that the commands of one receive have leased.
+/// The messages that the receive commands of a batch have leased.
 struct GrantedLeases {
     deliveries: Vec<LeasedMessage>,
-    /// The log entry of the first command that found messages.
+    /// How many of them each command has leased.
+    counts: Vec<usize>,
+    /// The log entry of the first command.
     commit: Commit,
     /// When that command was proposed.
     began: std::time::Instant,
@@ -600,35 +465,121 @@ struct GrantedLeases {
     needs_tick: bool,
 }
 
-/// Waits for the replies of receive commands. Returns `None` if none found a message. If any
-/// command has leased messages, they are returned, and the errors of the others are ignored.
-async fn collect_leases(
-    shard: &RaftGroup<QueueMachine>,
-    receives: impl IntoIterator<Item = ProposedReceive>,
+impl GrantedLeases {
+    /// Returns `None` if no command has found a message. A refusal is an error only then.
+    fn new(
+        replies: Vec<Reply>,
+        commit: Commit,
+        began: std::time::Instant,
+    ) -> ServiceResult<Option<Self>> {
+        let mut deliveries = Vec::with_capacity(replies.len());
+        let mut counts = Vec::with_capacity(replies.len());
+        let mut needs_tick = false;
+        let mut result_if_empty = Ok(None);
+
+        for reply in replies {
+            let before = deliveries.len();
+            match reply {
+                Reply::Received { deliveries: own, has_passed_over } => {
+                    deliveries.extend(own);
+                    needs_tick |= has_passed_over;
+                }
+                Reply::Empty => {}
+                refusal => result_if_empty = Err(refusal.into()),
+            }
+            counts.push(deliveries.len() - before);
+        }
+
+        if deliveries.is_empty() {
+            return result_if_empty;
+        }
+        Ok(Some(Self { deliveries, counts, commit, began, needs_tick }))
+    }
+}
+
+/// Proposes one receive for each call of a batch.
+async fn lease(
+    leader: ShardLeader<'_>,
+    request: RequestId,
+    commands: Vec<Command>,
 ) -> ServiceResult<Option<GrantedLeases>> {
-    let (mut leases, mut failure) = (None, None);
+    let began = std::time::Instant::now();
+    let (replies, commit) = leader.propose_batch(request, commands, |_| {}).await?;
+    GrantedLeases::new(replies, commit, began)
+}
+
+/// As [`lease`], for the receives that sends have proposed for one call. If any has leased messages, the errors of the
+/// others are ignored.
+async fn piggybacked_leases(
+    shard: &RaftGroup<QueueMachine>,
+    receives: Vec<ProposedReceive>,
+) -> ServiceResult<Option<GrantedLeases>> {
+    let mut replies = Vec::with_capacity(receives.len());
+    let mut first = None;
+    let mut failure = None;
     for ProposedReceive { reply, began } in receives {
         match shard.wait_for_reply(reply).await {
-            Ok(Applied {
-                reply: Reply::Received { deliveries, has_passed_over }, commit, ..
-            }) => {
-                let first =
-                    GrantedLeases { deliveries: Vec::new(), commit, began, needs_tick: false };
-                let leases: &mut GrantedLeases = leases.get_or_insert(first);
-                leases.deliveries.extend(deliveries);
-                leases.needs_tick |= has_passed_over;
+            Ok(applied) if applied.reply == Reply::Empty => {}
+            Ok(applied) => {
+                first.get_or_insert((applied.commit, began));
+                replies.push(applied.reply);
             }
-            Ok(Applied { reply: Reply::Empty, .. }) => {}
-            Ok(Applied { reply, .. }) => failure = failure.or(Some(reply.into())),
-            // An unknown outcome must not be hidden by a refusal.
-            Err(error @ ProposeError::Unknown(_)) => failure = Some(error.into()),
-            Err(error) => failure = failure.or(Some(error.into())),
+            // No other error may hide an unknown outcome.
+            Err(error @ ProposeError::Unknown(_)) => failure = Some(error),
+            Err(error) => failure = failure.or(Some(error)),
         }
     }
-    match failure {
-        Some(error) if leases.is_none() => Err(error),
-        _ => Ok(leases),
+
+    let leases =
+        first.map_or(Ok(None), |(commit, began)| GrantedLeases::new(replies, commit, began));
+    match (leases, failure) {
+        (Ok(Some(leases)), _) => {
+            Ok(Some(GrantedLeases { counts: vec![leases.deliveries.len()], ..leases }))
+        }
+        (_, Some(error)) => Err(error.into()),
+        (empty_or_refused, None) => empty_or_refused,
     }
+}
+
+/// Reads the leased messages, and returns those of each call. The list may end before the calls do.
+async fn deliver(
+    leader: ShardLeader<'_>,
+    queue: QueueId,
+    calls: &[ReceiveRequest],
+    leases: GrantedLeases,
+) -> ServiceResult<Vec<Vec<Message>>> {
+    let ShardLeader { service, shard } = leader;
+    let node = service.node();
+    let messages = read_messages(leader, queue, &leases.deliveries).await?;
+    record_receives(node.replica(), &calls[0].queue, &messages, leases.commit, leases.began);
+    service.taps().record((shard.id(), queue), &messages);
+
+    let mut messages = messages.into_iter();
+    let mut deliveries = leases.deliveries.as_slice();
+    let mut replies = Vec::with_capacity(leases.counts.len());
+    for (call, count) in calls.iter().zip(leases.counts) {
+        let own = deliveries.split_off(..count).expect("the counts add up");
+        let found = count_of_deliveries(messages.as_slice(), own);
+        replies.push(messages.by_ref().take(found).collect());
+
+        node.consumers.record_receive((shard.id(), queue), &call.consumer);
+        node.consumers.record_deliveries(shard, queue, &call.consumer, own);
+    }
+
+    // Only after the read, because that tick may also move a message with a lease of no duration.
+    if leases.needs_tick {
+        wait_for_tick(shard, queue).await;
+    }
+    Ok(replies)
+}
+
+/// How many of the first `messages` belong to `deliveries`. Those that have gone meanwhile are missing.
+fn count_of_deliveries(messages: &[Message], deliveries: &[LeasedMessage]) -> usize {
+    let mut rest = messages.iter().peekable();
+    deliveries
+        .iter()
+        .filter_map(|it| rest.next_if(|message| message.delivery_number == it.receipt.0))
+        .count()
 }
 
 /// Waits until ticks have handled the leases that have ended by now, and the dead letters that a
@@ -661,21 +612,6 @@ async fn is_repeated_receive(
     flatten(if shard.is_active_leader() { shard.read_stale(find) } else { shard.read(find).await })
 }
 
-async fn return_messages(
-    shard: &RaftGroup<QueueMachine>,
-    queue: QueueId,
-    delivery_numbers: impl Iterator<Item = DeliveryNumber>,
-) -> ServiceResult<()> {
-    let command = Command::settle_each(queue, delivery_numbers, SettleAction::Return);
-    check_refusal(shard.propose(RequestId::NONE, &command).await?).map(drop)
-}
-
-/// How many messages with bodies of this size fit into a reply.
-pub(in crate::service) fn messages_per_reply(body_bytes: u64) -> u32 {
-    let count = MAX_REPLY_BYTES as u64 / (body_bytes + MESSAGE_FIELDS_BYTES);
-    u32::try_from(count.max(1)).unwrap_or(u32::MAX)
-}
-
 /// How many messages a receive leases if the requested number could exceed a reply. The mean size
 /// of the queue's messages limits it. [`read_messages`] returns any excess to the queue.
 fn messages_to_lease(
@@ -688,91 +624,11 @@ fn messages_to_lease(
     Ok(requested.min(messages_per_reply(mean_bytes.unwrap_or(0))))
 }
 
-/// Reads the messages of a receive, as many as a reply holds and this node can open; the others return to the queue.
-/// Errors: always `Unknown`, because the messages are already leased.
-async fn read_messages(
-    ShardLeader { service, shard }: ShardLeader<'_>,
-    queue: QueueId,
-    deliveries: &[LeasedMessage],
-) -> ServiceResult<Vec<Message>> {
-    let read =
-        shard.read_stale(|view| read_rows(view, &service.node().data_keys, queue, deliveries));
-    let (messages, read_count) = read_after_change(read)?;
-    let excess = deliveries.get(read_count..).unwrap_or_default();
-    if !excess.is_empty() {
-        // If this fails they are received again when their leases end.
-        let delivery_numbers = excess.iter().map(|delivery| delivery.receipt);
-        let _ = Box::pin(return_messages(shard, queue, delivery_numbers)).await;
-        if messages.is_empty() {
-            return Err(ServiceError::unknown(NO_DATA_KEY));
-        }
-    }
-    Ok(messages)
-}
-
-/// The result of a read that follows an applied command. Any failure becomes `Unknown`, because the
-/// command has already taken effect.
-pub(in crate::service) fn read_after_change<T>(
-    read: Result<Result<T, StoreFailure>, ReadError>,
-) -> ServiceResult<T> {
-    let read = read.map_err(|error| ServiceError::from(error).after_change())?;
-    read.map_err(ServiceError::unknown)
-}
-
-/// Returns the messages and the number of deliveries that were read. Messages that were
-/// acknowledged or have expired meanwhile are omitted.
-fn read_rows(
-    view: &View<'_, QueueMachine>,
-    keys: &DataKeys,
-    queue: QueueId,
-    deliveries: &[LeasedMessage],
-) -> Result<(Vec<Message>, usize), StoreFailure> {
-    let (mut messages, mut budget) = (Vec::with_capacity(deliveries.len()), ReplyBudget::default());
-    let mut read_count: usize = 0;
-    for deliveries in deliveries.chunks(READ_BATCH_SIZE) {
-        let rows = keys.opened(view.rows);
-        let stored = view.machine.delivered(&rows, queue, deliveries)?;
-        if rows.lacks_key() {
-            break;
-        }
-        for (delivery, stored) in deliveries.iter().zip(stored) {
-            if let Some((stored, body)) = stored {
-                let message = delivered_message(delivery, stored, body);
-                if !budget.try_reserve(&message) {
-                    return Ok((messages, read_count));
-                }
-                messages.push(message);
-            }
-            read_count += 1;
-        }
-    }
-    Ok((messages, read_count))
-}
-
 #[cfg(test)]
 mod tests {
-    use crate::service::Origin;
-    use tercet_proto::outcome::{Hint, Outcome};
-    use tercet_replica::Leader;
-
     use super::*;
-    use crate::service::Caller;
     use crate::service::test_node::TestNode;
-
-    #[test]
-    fn a_reply_holds_as_many_messages_as_fit_into_the_wire_limit() {
-        for (body_bytes, fits) in [(1024 * 1024, 3), (32 * 1024, 127), (30 * 1024, 128)] {
-            let message = Message { body: vec![7; body_bytes].into(), ..Message::default() };
-            let mut budget = ReplyBudget::default();
-            let messages: Vec<_> = (0..128)
-                .map_while(|_| budget.try_reserve(&message).then(|| message.clone()))
-                .collect();
-            assert_eq!(messages.len(), fits, "{body_bytes}");
-            assert!(
-                tercet_proto::Message::encoded_len(&ReceiveReply { messages }) <= MAX_REPLY_BYTES
-            );
-        }
-    }
+    use crate::service::{Caller, Origin};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn the_size_of_a_batch_depends_on_the_messages_and_not_on_the_limit_of_their_queue() {
@@ -810,21 +666,6 @@ mod tests {
                 "{}",
                 queue()
             );
-        }
-    }
-
-    #[test]
-    fn messages_that_were_leased_and_cannot_be_read_have_an_unknown_outcome() {
-        let leader = Some(Leader { node: 2, address: "b:1".to_owned() });
-        let elsewhere = Hint { leader: Some("b:1".to_owned()), ..Hint::default() };
-        let read = read_after_change::<()>(Err(ReadError::NotLeader { leader }));
-        assert_eq!(read.map_err(|error| error.outcome()), Err(Outcome::Unknown(elsewhere)));
-        for read in [
-            Err(ReadError::Stopped("halted".to_owned())),
-            Ok(Err(StoreFailure("a damaged row".to_owned()))),
-        ] {
-            let outcome = read_after_change::<()>(read).map_err(|error| error.outcome());
-            assert!(matches!(outcome, Err(Outcome::Unknown(_))), "{outcome:?}");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Sends messages to a queue.
 
+use tercet_machine::RequestId;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::{Command, QueueId, Reply, is_fifo};
@@ -7,7 +8,7 @@ use tercet_replica::Commit;
 
 use crate::service::convert::new_message;
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::leader::merging::Results;
+use crate::service::leader::merging::{Results, only_result};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::spans::SendSpans;
 use crate::service::metrics::request_counters::CountedRequest;
@@ -16,26 +17,13 @@ pub(in crate::service) async fn send_in(
     leader: ShardLeader<'_>,
     mut call: SendRequest,
 ) -> ServiceResult<SendReply> {
-    let ShardLeader { service, shard } = leader;
     let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
-    shard.check_disk_space().map_err(ServiceError::not_applied)?;
-    let message_count = call.messages.len();
     count_send(leader, queue, &call);
+
     let messages = std::mem::take(&mut call.messages);
-    let (command, spans) = send_command(queue, &call, messages.into_iter())?;
-    let applied = leader.propose_sealed(request, command, |proposed| {
-        if proposed.may_receive {
-            service.waiters().piggyback_receive(shard, queue, message_count);
-        }
-    });
-    let applied = applied.await;
-    spans.end(
-        service.node().replica(),
-        shard.id(),
-        applied.as_ref().ok().map(|applied| applied.commit),
-    );
-    let applied = applied?;
-    send_reply(applied.reply, applied.commit)
+    let mut batch = SendBatch::with_capacity(queue, 1);
+    batch.push(&call, messages.into_iter())?;
+    only_result(batch.propose(leader, request).await?)
 }
 
 /// As [`send_in`], for a group of calls.
@@ -44,24 +32,11 @@ pub(in crate::service) async fn send_together(
     queue: QueueId,
     calls: &[SendRequest],
 ) -> ServiceResult<Results<SendRequest>> {
-    let ShardLeader { service, shard } = leader;
-    shard.check_disk_space().map_err(ServiceError::not_applied)?;
-    let message_count = calls.iter().map(|call| call.messages.len()).sum();
-    let commands =
-        calls.iter().map(|call| send_command(queue, call, call.messages.iter().cloned()));
-    let (commands, spans): (Vec<_>, Vec<_>) = commands.collect::<ServiceResult<_>>()?;
-    let applied = leader.propose_merged(commands, |proposed| {
-        if proposed.may_receive {
-            service.waiters().piggyback_receive(shard, queue, message_count);
-        }
-    });
-    let applied = applied.await;
-    let commit = applied.as_ref().ok().map(|(_, commit)| *commit);
-    for spans in spans {
-        spans.end(service.node().replica(), shard.id(), commit);
+    let mut batch = SendBatch::with_capacity(queue, calls.len());
+    for call in calls {
+        batch.push(call, call.messages.iter().cloned())?;
     }
-    let (replies, commit) = applied?;
-    Ok(replies.into_iter().map(|reply| Some(send_reply(reply, commit))).collect())
+    batch.propose(leader, RequestId::NONE).await
 }
 
 pub(in crate::service) fn count_send(leader: ShardLeader<'_>, queue: QueueId, call: &SendRequest) {
@@ -69,18 +44,67 @@ pub(in crate::service) fn count_send(leader: ShardLeader<'_>, queue: QueueId, ca
     counters.count(leader.shard.id(), queue.0, CountedRequest::send(call.messages.len()));
 }
 
-/// `messages` are those of `call`, moved or shared.
-fn send_command(
+/// The sends of one proposal.
+struct SendBatch {
     queue: QueueId,
-    call: &SendRequest,
-    messages: impl Iterator<Item = NewMessage>,
-) -> ServiceResult<(Command, SendSpans)> {
-    let key = IdempotencyKey::parse(&call.idempotency_key)?;
-    let is_fifo = is_fifo(&call.queue);
-    let messages = messages.map(|message| new_message(message, is_fifo));
-    let mut messages = messages.collect::<Result<Vec<_>, _>>()?;
-    let spans = SendSpans::start(&call.queue, &mut messages);
-    Ok((Command::send(queue, key, messages), spans))
+    commands: Vec<Command>,
+    spans: Vec<SendSpans>,
+    message_count: usize,
+}
+
+impl SendBatch {
+    fn with_capacity(queue: QueueId, calls: usize) -> Self {
+        Self {
+            queue,
+            commands: Vec::with_capacity(calls),
+            spans: Vec::with_capacity(calls),
+            message_count: 0,
+        }
+    }
+
+    /// `messages` are those of `call`, moved or shared.
+    fn push(
+        &mut self,
+        call: &SendRequest,
+        messages: impl ExactSizeIterator<Item = NewMessage>,
+    ) -> ServiceResult<()> {
+        let key = IdempotencyKey::parse(&call.idempotency_key)?;
+        let mut converted = Vec::with_capacity(messages.len());
+        for message in messages {
+            converted.push(new_message(message, is_fifo(&call.queue))?);
+        }
+
+        self.message_count += converted.len();
+        self.spans.push(SendSpans::start(&call.queue, &mut converted));
+        self.commands.push(Command::send(self.queue, key, converted));
+        Ok(())
+    }
+
+    async fn propose(
+        self,
+        leader: ShardLeader<'_>,
+        request: RequestId,
+    ) -> ServiceResult<Results<SendRequest>> {
+        let ShardLeader { service, shard } = leader;
+        shard.check_disk_space().map_err(ServiceError::not_applied)?;
+
+        let applied = leader.propose_batch(request, self.commands, |proposed| {
+            if proposed.may_receive {
+                service.waiters().piggyback_receive(shard, self.queue, self.message_count);
+            }
+        });
+        let applied = applied.await;
+
+        let commit = applied.as_ref().ok().map(|(_, commit)| *commit);
+        let replies = applied.as_ref().map_or(&[][..], |(replies, _)| replies);
+        for (index, spans) in self.spans.into_iter().enumerate() {
+            let is_sent = matches!(replies.get(index), Some(Reply::Sent { .. }));
+            spans.end(service.node().replica(), shard.id(), if is_sent { commit } else { None });
+        }
+
+        let (replies, commit) = applied?;
+        Ok(replies.into_iter().map(|reply| Some(send_reply(reply, commit))).collect())
+    }
 }
 
 fn send_reply(reply: Reply, commit: Commit) -> ServiceResult<SendReply> {

@@ -13,7 +13,7 @@ use tercet_queue_core::{
 
 use crate::service::convert::{SettleReply, SettleRequest, Settlement, receipt_result};
 use crate::service::error::{ServiceRefusal, ServiceResult, ensure_any_success};
-use crate::service::leader::merging::{Results, at_leader_merged};
+use crate::service::leader::merging::{Results, at_leader_merged, only_result};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::metrics::request_counters::CountedRequest;
 use crate::service::state::QueueService;
@@ -102,8 +102,7 @@ pub(in crate::service) async fn settle_together(
     calls: &[SettleRequest],
 ) -> ServiceResult<Results<SettleRequest>> {
     let commands = calls.iter().map(|call| settle_command(queue, call)).collect();
-    let (replies, _) = leader.propose_merged(commands, |_| {}).await?;
-    Ok(replies.into_iter().map(|reply| Some(settle_reply(reply))).collect())
+    propose_settles(leader, RequestId::NONE, commands).await
 }
 
 /// Counts a call as a delete, unless it only changes leases.
@@ -153,12 +152,22 @@ fn settle_each(queue: QueueId, handles: &[ReceiptHandle], action: SettleAction) 
 async fn propose_settle(
     leader: ShardLeader<'_>,
     request: RequestId,
-    mut command: Command,
+    command: Command,
 ) -> ServiceResult<SettleReply> {
+    only_result(propose_settles(leader, request, vec![command]).await?)
+}
+
+async fn propose_settles(
+    leader: ShardLeader<'_>,
+    request: RequestId,
+    mut commands: Vec<Command>,
+) -> ServiceResult<Results<SettleRequest>> {
     if let Some(duplicates) = leader.service.duplicates() {
-        duplicates.before_settle(&mut command);
+        commands.iter_mut().for_each(|command| duplicates.before_settle(command));
     }
-    settle_reply(leader.propose(request, &command).await?.reply)
+
+    let (replies, _) = leader.propose_batch(request, commands, |_| {}).await?;
+    Ok(replies.into_iter().map(|reply| Some(settle_reply(reply))).collect())
 }
 
 fn settle_reply(reply: Reply) -> ServiceResult<SettleReply> {

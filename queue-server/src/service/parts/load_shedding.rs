@@ -33,8 +33,10 @@ pub(crate) enum CallClass {
     Receive,
     /// Deletes and changes of visibility. Without them, messages are delivered again.
     Settle,
-    /// Never shed: an operator's call may be the remedy, and to open a stream costs little.
-    Exempt,
+    /// The opening of a stream. It is never shed, because it costs little.
+    Stream,
+    /// An operator's call. It is never shed, because it may be the remedy.
+    Admin,
 }
 
 impl CallClass {
@@ -49,12 +51,12 @@ impl CallClass {
     }
 
     const fn max_wait(self) -> Option<Duration> {
-        Some(Duration::from_millis(match self {
-            Self::Other => 300,
-            Self::Receive => 500,
-            Self::Settle => 700,
-            Self::Exempt => return None,
-        }))
+        match self {
+            Self::Other => Some(Duration::from_millis(300)),
+            Self::Receive => Some(Duration::from_millis(500)),
+            Self::Settle => Some(Duration::from_millis(700)),
+            Self::Stream | Self::Admin => None,
+        }
     }
 }
 

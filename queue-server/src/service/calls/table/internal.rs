@@ -10,9 +10,9 @@ use crate::service::cluster::problems::{ShardProblemsRequest, shard_problems_in}
 use crate::service::leader::leader_call::LeaderCall;
 use crate::service::leader::leader_call::ReplyFuture;
 use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::messages::delivery;
+use crate::service::messages::delivery::ReturnMessagesRequest;
 use crate::service::messages::notifications::{SignRequest, sign_in};
-use crate::service::messages::receive;
-use crate::service::messages::receive::ReturnMessagesRequest;
 use crate::service::parts::problem_list::ShardProblems;
 use crate::service::queues::admin;
 use crate::service::queues::admin::{FencedCreateQueue, GetAttributesRequest};
@@ -77,7 +77,7 @@ impl LeaderCall for ReturnMessagesRequest {
     }
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
-        receive::return_messages_in(leader, self).boxed()
+        delivery::return_messages_in(leader, self).boxed()
     }
 }
 

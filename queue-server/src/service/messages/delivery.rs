@@ -1,0 +1,235 @@
+//! Reads leased messages for a reply, and returns those to their queue that do not reach a consumer.
+
+use tercet_machine::{RequestId, StoreFailure};
+use tercet_proto::limits::MAX_REPLY_BYTES;
+use tercet_proto::queue::v1::Message;
+use tercet_queue_core::{
+    Command, DeliveryNumber, LeasedMessage, QueueId, QueueMachine, SettleAction,
+};
+use tercet_replica::{RaftGroup, ReadError, View};
+use tokio::runtime::Handle;
+
+use crate::service::access::data_keys::{DataKeys, NO_DATA_KEY};
+use crate::service::convert::delivered_message;
+use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::leader::forwarding::at_leader;
+use crate::service::leader::shard_leader::{ShardLeader, check_refusal};
+use crate::service::state::QueueService;
+
+/// The number of messages that are read from the store at once. Adjacent messages share rows, and
+/// reading stops early when the reply is full.
+const READ_BATCH_SIZE: usize = 32;
+/// An estimate of what a message adds to a reply besides its body.
+const MESSAGE_FIELDS_BYTES: u64 = 512;
+
+/// The bytes left for messages in a reply. A queue may hold messages above its size limit: dead
+/// letters of another queue, or messages sent before the limit was lowered.
+pub(crate) struct ReplyBudget(usize);
+
+impl Default for ReplyBudget {
+    fn default() -> Self {
+        const OTHER_FIELDS_BYTES: usize = 1_024;
+        Self(MAX_REPLY_BYTES - OTHER_FIELDS_BYTES)
+    }
+}
+
+impl ReplyBudget {
+    /// Reserves room for a message and returns whether it fits. After the first failure, nothing
+    /// fits.
+    pub(crate) fn try_reserve(&mut self, message: &impl tercet_proto::Message) -> bool {
+        // The protobuf tag and length prefix, and the receipt and the two UUIDs that are added later.
+        const ADDED_BYTES: usize = 160;
+        let left = self.0.checked_sub(message.encoded_len() + ADDED_BYTES);
+        self.0 = left.unwrap_or(0);
+        left.is_some()
+    }
+}
+
+/// How many messages with bodies of this size fit into a reply.
+pub(in crate::service) fn messages_per_reply(body_bytes: u64) -> u32 {
+    let count = MAX_REPLY_BYTES as u64 / (body_bytes + MESSAGE_FIELDS_BYTES);
+    u32::try_from(count.max(1)).unwrap_or(u32::MAX)
+}
+
+/// Reads the messages of a receive, as many as a reply holds and this node can open; the others return to the queue.
+/// Errors: always `Unknown`, because the messages are already leased.
+pub(super) async fn read_messages(
+    ShardLeader { service, shard }: ShardLeader<'_>,
+    queue: QueueId,
+    deliveries: &[LeasedMessage],
+) -> ServiceResult<Vec<Message>> {
+    let read =
+        shard.read_stale(|view| read_rows(view, &service.node().data_keys, queue, deliveries));
+    let (messages, read_count) = read_after_change(read)?;
+    let excess = deliveries.get(read_count..).unwrap_or_default();
+    if !excess.is_empty() {
+        // If this fails they are received again when their leases end.
+        let delivery_numbers = excess.iter().map(|delivery| delivery.receipt);
+        let _ = Box::pin(return_messages(shard, queue, delivery_numbers)).await;
+        if messages.is_empty() {
+            return Err(ServiceError::unknown(NO_DATA_KEY));
+        }
+    }
+    Ok(messages)
+}
+
+/// The result of a read that follows an applied command. Any failure becomes `Unknown`, because the
+/// command has already taken effect.
+pub(in crate::service) fn read_after_change<T>(
+    read: Result<Result<T, StoreFailure>, ReadError>,
+) -> ServiceResult<T> {
+    let read = read.map_err(|error| ServiceError::from(error).after_change())?;
+    read.map_err(ServiceError::unknown)
+}
+
+/// Returns the messages and the number of deliveries that were read. Messages that were
+/// acknowledged or have expired meanwhile are omitted.
+fn read_rows(
+    view: &View<'_, QueueMachine>,
+    keys: &DataKeys,
+    queue: QueueId,
+    deliveries: &[LeasedMessage],
+) -> Result<(Vec<Message>, usize), StoreFailure> {
+    let (mut messages, mut budget) = (Vec::with_capacity(deliveries.len()), ReplyBudget::default());
+    let mut read_count: usize = 0;
+    for deliveries in deliveries.chunks(READ_BATCH_SIZE) {
+        let rows = keys.opened(view.rows);
+        let stored = view.machine.delivered(&rows, queue, deliveries)?;
+        if rows.lacks_key() {
+            break;
+        }
+        for (delivery, stored) in deliveries.iter().zip(stored) {
+            if let Some((stored, body)) = stored {
+                let message = delivered_message(delivery, stored, body);
+                if !budget.try_reserve(&message) {
+                    return Ok((messages, read_count));
+                }
+                messages.push(message);
+            }
+            read_count += 1;
+        }
+    }
+    Ok((messages, read_count))
+}
+
+/// Leased messages that have not been handed to the consumer yet. Dropping this value returns them
+/// to the queue.
+pub(crate) struct Undelivered {
+    service: QueueService,
+    /// The queue to return the messages to. If it is `None`, the messages stay leased, so that a
+    /// retry with the same request id or idempotency key gets them.
+    queue: Option<String>,
+    messages: Vec<Message>,
+}
+
+impl Undelivered {
+    pub(crate) fn new(service: &QueueService, queue: String, messages: Vec<Message>) -> Self {
+        Self { service: service.clone(), queue: Some(queue), messages }
+    }
+
+    /// As [`Self::new`]. Without a `queue`, the messages stay leased for a retry.
+    pub(super) const fn returning_to(
+        service: QueueService,
+        queue: Option<String>,
+        messages: Vec<Message>,
+    ) -> Self {
+        Self { service, queue, messages }
+    }
+
+    /// Hands the messages to the consumer; they are no longer returned on drop.
+    pub(crate) fn deliver(mut self) -> Vec<Message> {
+        std::mem::take(&mut self.messages)
+    }
+}
+
+impl Drop for Undelivered {
+    fn drop(&mut self) {
+        let delivery_numbers: Vec<u64> =
+            self.messages.iter().map(|message| message.delivery_number).collect();
+        let Some(queue) = self.queue.take().filter(|_| !delivery_numbers.is_empty()) else {
+            return;
+        };
+        // Without a runtime the process is ending, and the leases end soon.
+        let Ok(runtime) = Handle::try_current() else { return };
+        let service = self.service.clone();
+        runtime.spawn(async move {
+            // If this fails they are received again when their leases end.
+            let _ = undo_receives(&service, queue, delivery_numbers).await;
+        });
+    }
+}
+
+/// Returns messages to their queue as if they had not been received. Only nodes send it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(in crate::service) struct ReturnMessagesRequest {
+    #[prost(string, tag = "1")]
+    pub(in crate::service) queue: String,
+    #[prost(uint64, repeated, tag = "2")]
+    delivery_numbers: Vec<u64>,
+}
+
+/// Returns leased messages to their queue as if they had not been received. It checks no permission.
+pub(crate) async fn undo_receives(
+    service: &QueueService,
+    queue: String,
+    delivery_numbers: Vec<u64>,
+) -> ServiceResult<()> {
+    at_leader(service, ReturnMessagesRequest { queue, delivery_numbers }).await
+}
+
+pub(in crate::service) async fn return_messages_in(
+    leader: ShardLeader<'_>,
+    ReturnMessagesRequest { queue, delivery_numbers }: ReturnMessagesRequest,
+) -> ServiceResult<()> {
+    let shard = leader.shard;
+    let (queue, _) = leader.resolve_ids(&queue, None).await?;
+    return_messages(shard, queue, delivery_numbers.into_iter().map(DeliveryNumber)).await
+}
+
+async fn return_messages(
+    shard: &RaftGroup<QueueMachine>,
+    queue: QueueId,
+    delivery_numbers: impl Iterator<Item = DeliveryNumber>,
+) -> ServiceResult<()> {
+    let command = Command::settle_each(queue, delivery_numbers, SettleAction::Return);
+    check_refusal(shard.propose(RequestId::NONE, &command).await?).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_proto::outcome::{Hint, Outcome};
+    use tercet_proto::queue::v1::ReceiveReply;
+    use tercet_replica::Leader;
+
+    use super::*;
+
+    #[test]
+    fn a_reply_holds_as_many_messages_as_fit_into_the_wire_limit() {
+        for (body_bytes, fits) in [(1024 * 1024, 3), (32 * 1024, 127), (30 * 1024, 128)] {
+            let message = Message { body: vec![7; body_bytes].into(), ..Message::default() };
+            let mut budget = ReplyBudget::default();
+            let messages: Vec<_> = (0..128)
+                .map_while(|_| budget.try_reserve(&message).then(|| message.clone()))
+                .collect();
+            assert_eq!(messages.len(), fits, "{body_bytes}");
+            assert!(
+                tercet_proto::Message::encoded_len(&ReceiveReply { messages }) <= MAX_REPLY_BYTES
+            );
+        }
+    }
+
+    #[test]
+    fn messages_that_were_leased_and_cannot_be_read_have_an_unknown_outcome() {
+        let leader = Some(Leader { node: 2, address: "b:1".to_owned() });
+        let elsewhere = Hint { leader: Some("b:1".to_owned()), ..Hint::default() };
+        let read = read_after_change::<()>(Err(ReadError::NotLeader { leader }));
+        assert_eq!(read.map_err(|error| error.outcome()), Err(Outcome::Unknown(elsewhere)));
+        for read in [
+            Err(ReadError::Stopped("halted".to_owned())),
+            Ok(Err(StoreFailure("a damaged row".to_owned()))),
+        ] {
+            let outcome = read_after_change::<()>(read).map_err(|error| error.outcome());
+            assert!(matches!(outcome, Err(Outcome::Unknown(_))), "{outcome:?}");
+        }
+    }
+}
