@@ -3,13 +3,12 @@
 //! tonic's generated clients and servers compile its whole call path once for each method. Code that
 //! encodes a request first, and then passes bytes, is compiled only once.
 
-use std::pin::Pin;
-
 use prost::Message;
 use prost::bytes::Bytes;
 use tonic::client::Grpc;
+use tonic::codegen::BoxFuture;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::{Request, Status};
+use tonic::{Request, Status, Streaming};
 
 use crate::codec::BytesCodec;
 use crate::credentials::Authorized;
@@ -54,11 +53,20 @@ pub async fn call<R: Rpc>(channel: &Authorized, request: &R) -> Result<R::Reply,
 }
 
 /// As [`call`], for a request and a reply that are encoded.
-pub fn call_encoded(
+pub async fn call_encoded(
     channel: Authorized,
     path: &'static str,
     request: Request<Bytes>,
-) -> Pin<Box<dyn Future<Output = Result<Bytes, Status>> + Send>> {
+) -> Result<Bytes, Status> {
+    start_call(channel, path, request).await?.read().await
+}
+
+/// The first half of [`call_encoded`]: sends the request, and waits until the reply begins.
+pub fn start_call(
+    channel: Authorized,
+    path: &'static str,
+    request: Request<Bytes>,
+) -> BoxFuture<IncomingReply, Status> {
     // Without the box, each crate that awaits the future would compile it again.
     Box::pin(async move {
         let mut client = Grpc::new(channel)
@@ -66,9 +74,27 @@ pub fn call_encoded(
             .max_encoding_message_size(MAX_WIRE_BYTES);
         let readiness = client.ready().await;
         readiness.map_err(|error| Status::unknown(format!("the channel is not ready: {error}")))?;
-        let reply = client.unary(request, PathAndQuery::from_static(path), BytesCodec).await?;
-        Ok(reply.into_inner())
+
+        // On the wire this is the same as `unary`, but it returns when the headers arrive.
+        let path = PathAndQuery::from_static(path);
+        let response = client.server_streaming(request, path, BytesCodec).await?;
+        Ok(IncomingReply(response.into_inner()))
     })
+}
+
+/// The reply to a unary call, of which the headers have arrived.
+#[derive(Debug)]
+pub struct IncomingReply(Streaming<Bytes>);
+
+impl IncomingReply {
+    /// Waits for the encoded message. Errors: as for [`call`].
+    pub fn read(mut self) -> BoxFuture<Bytes, Status> {
+        Box::pin(async move {
+            let message = self.0.message().await?;
+            self.0.trailers().await?;
+            message.ok_or_else(|| Status::internal("the reply has no message"))
+        })
+    }
 }
 
 /// Decodes a request or a reply. Its fields of type `bytes` share the memory of `encoded`.

@@ -18,7 +18,7 @@ pub struct ClientConfig {
     pub nodes: Vec<String>,
     /// Timeout of a call, including its retries. For a receive it starts when the wait ends.
     pub call_timeout: Duration,
-    /// Timeout of one attempt. After it, the call is tried at another node.
+    /// If a node has not begun its reply after this time, the call is tried at another node.
     pub attempt_timeout: Duration,
     /// Timeout for connecting.
     pub connect_timeout: Duration,

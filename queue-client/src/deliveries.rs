@@ -21,7 +21,7 @@ use crate::client::{Client, millis};
 use crate::error::Error;
 use crate::node::{Node, new_request, reply_before};
 use crate::retry_loop::{CallTarget, RetryableCall};
-use crate::timeouts::NodeTimeouts;
+use crate::timeouts::{Deadlines, NodeTimeouts};
 
 /// Grants that wait to be sent.
 const MAX_GRANTS_WAITING: usize = 16;
@@ -163,10 +163,10 @@ impl RetryableCall for OpenStream {
     fn attempt<'a>(
         &'a mut self,
         node: &'a Node,
-        until: Instant,
+        deadlines: Deadlines,
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
-            self.deliveries = Some(open_stream(node, &self.request, until).await?);
+            self.deliveries = Some(open_stream(node, &self.request, deadlines.attempt).await?);
             Ok(())
         })
     }

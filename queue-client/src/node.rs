@@ -24,7 +24,7 @@ use crate::connection;
 use crate::error::Error;
 use crate::limits::{CONNECTION_WINDOW_BYTES, MAX_CALL_TIMEOUT, STREAM_WINDOW_BYTES};
 use crate::multiplexed_stream::MultiplexedStream;
-use crate::timeouts::NodeTimeouts;
+use crate::timeouts::{Deadlines, NodeTimeouts};
 
 /// One node of the cluster.
 #[derive(Debug)]
@@ -82,11 +82,20 @@ impl Node {
         &self,
         path: &'static str,
         message: Bytes,
-        until: Instant,
+        deadlines: Deadlines,
     ) -> Result<Bytes, Status> {
         let mut request = new_request(message);
-        request.set_timeout(until.saturating_duration_since(Instant::now()));
-        reply_before(rpc::call_encoded(self.channel.clone(), path, request), until).await
+        request.set_timeout(deadlines.attempt.saturating_duration_since(Instant::now()));
+        let call = rpc::start_call(self.channel.clone(), path, request);
+        let reply = reply_before(call, deadlines.attempt).await?;
+
+        match timeout_at(deadlines.call, reply.read()).await {
+            Ok(result) => result,
+            Err(_) => Err(outcome::unknown(
+                "the reply did not arrive in full; on a slow network, ask for less in one call",
+                Hint::default(),
+            )),
+        }
     }
 
     /// A client for the streaming methods.

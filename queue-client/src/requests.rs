@@ -19,7 +19,6 @@ use tercet_proto::queue::v1::exchange_reply::Outcome as Reply;
 use tercet_proto::queue::v1::exchange_request::Call;
 use tercet_proto::queue::v1::*;
 use tercet_proto::rpc::{self, Rpc};
-use tokio::time::Instant;
 use tonic::Status;
 
 use crate::error::Error;
@@ -27,6 +26,7 @@ use crate::node::Node;
 use crate::retry_loop::{CallOptions, CallTarget, RetryableCall};
 use crate::session::SessionKind;
 use crate::state::ClientState;
+use crate::timeouts::Deadlines;
 
 /// A request that can be sent to any node, any number of times.
 pub(crate) trait RetryableRequest: Rpc {
@@ -43,9 +43,12 @@ pub(crate) trait RetryableRequest: Rpc {
     fn attempt(
         &self,
         node: &Node,
-        until: Instant,
+        deadlines: Deadlines,
     ) -> impl Future<Output = Result<Self::Reply, Status>> + Send {
-        async move { rpc::decode(node.call(Self::PATH, self.encode_to_vec().into(), until).await?) }
+        async move {
+            let reply = node.call(Self::PATH, self.encode_to_vec().into(), deadlines).await?;
+            rpc::decode(reply)
+        }
     }
 }
 
@@ -75,10 +78,10 @@ impl<R: RetryableRequest> RetryableCall for PendingRequest<R> {
     fn attempt<'a>(
         &'a mut self,
         node: &'a Node,
-        until: Instant,
+        deadlines: Deadlines,
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
-            self.reply = Some(self.request.attempt(node, until).await?);
+            self.reply = Some(self.request.attempt(node, deadlines).await?);
             Ok(())
         })
     }
@@ -175,8 +178,8 @@ impl RetryableRequest for TakeTransactionChecksRequest {
 }
 
 impl RetryableRequest for SendRequest {
-    async fn attempt(&self, node: &Node, until: Instant) -> Result<SendReply, Status> {
-        match node.exchange(Call::Send(self.clone()), until).await? {
+    async fn attempt(&self, node: &Node, deadlines: Deadlines) -> Result<SendReply, Status> {
+        match node.exchange(Call::Send(self.clone()), deadlines.attempt).await? {
             Reply::Send(reply) => Ok(reply),
             _ => Err(mismatched_reply()),
         }
@@ -184,8 +187,8 @@ impl RetryableRequest for SendRequest {
 }
 
 impl RetryableRequest for AckRequest {
-    async fn attempt(&self, node: &Node, until: Instant) -> Result<AckReply, Status> {
-        match node.exchange(Call::Ack(self.clone()), until).await? {
+    async fn attempt(&self, node: &Node, deadlines: Deadlines) -> Result<AckReply, Status> {
+        match node.exchange(Call::Ack(self.clone()), deadlines.attempt).await? {
             Reply::Ack(reply) => Ok(reply),
             _ => Err(mismatched_reply()),
         }
@@ -193,8 +196,8 @@ impl RetryableRequest for AckRequest {
 }
 
 impl RetryableRequest for ExtendRequest {
-    async fn attempt(&self, node: &Node, until: Instant) -> Result<ExtendReply, Status> {
-        match node.exchange(Call::Extend(self.clone()), until).await? {
+    async fn attempt(&self, node: &Node, deadlines: Deadlines) -> Result<ExtendReply, Status> {
+        match node.exchange(Call::Extend(self.clone()), deadlines.attempt).await? {
             Reply::Extend(reply) => Ok(reply),
             _ => Err(mismatched_reply()),
         }
@@ -202,8 +205,8 @@ impl RetryableRequest for ExtendRequest {
 }
 
 impl RetryableRequest for ReleaseRequest {
-    async fn attempt(&self, node: &Node, until: Instant) -> Result<ReleaseReply, Status> {
-        match node.exchange(Call::Release(self.clone()), until).await? {
+    async fn attempt(&self, node: &Node, deadlines: Deadlines) -> Result<ReleaseReply, Status> {
+        match node.exchange(Call::Release(self.clone()), deadlines.attempt).await? {
             Reply::Release(reply) => Ok(reply),
             _ => Err(mismatched_reply()),
         }

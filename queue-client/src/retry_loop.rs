@@ -32,7 +32,7 @@ use crate::node::Node;
 use crate::queues::DIRECTORY_SHARD;
 use crate::session::{Permit, Session, SessionKind};
 use crate::state::{ClientState, NameKind};
-use crate::timeouts::TimeoutLevel;
+use crate::timeouts::{Deadlines, TimeoutLevel};
 
 /// A reply may take this many times as long as the one before it.
 const REPLY_TIME_FACTOR: u32 = 4;
@@ -64,7 +64,7 @@ pub(crate) trait RetryableCall: Send + Sync {
     fn attempt<'a>(
         &'a mut self,
         node: &'a Node,
-        until: Instant,
+        deadlines: Deadlines,
     ) -> BoxFuture<'a, Result<(), Status>>;
 }
 
@@ -308,13 +308,16 @@ impl<'a> RetryLoop<'a> {
         let wait = self.options.wait_until.saturating_duration_since(Instant::now());
         self.call.set_wait(wait);
         let timeout = node.timeouts().level().scale(self.state.config.attempt_timeout);
-        let until = (Instant::now() + wait + timeout).min(self.options.deadline);
+        let deadlines = Deadlines {
+            attempt: (Instant::now() + wait + timeout).min(self.options.deadline),
+            call: self.options.deadline,
+        };
 
         let Some(cancel) = &mut self.options.cancel else {
-            return Some(self.call.attempt(node, until).await);
+            return Some(self.call.attempt(node, deadlines).await);
         };
         let result = tokio::select! {
-            result = self.call.attempt(node, until) => Some(result),
+            result = self.call.attempt(node, deadlines) => Some(result),
             // A dropped sender cancels too.
             _ = cancel.wait_for(|cancelled| *cancelled) => None,
         };

@@ -12,6 +12,15 @@ use tokio::time::Instant;
 use crate::config::ClientConfig;
 use crate::limits::{SLOW_NETWORK_DURATION, TIMEOUT_FACTORS};
 
+/// When an attempt is given up.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Deadlines {
+    /// The node must have begun its reply by then.
+    pub(crate) attempt: Instant,
+    /// A reply that has begun may take until then. Another attempt would only download it again.
+    pub(crate) call: Instant,
+}
+
 /// How far the timeouts have backed off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TimeoutLevel(usize);

@@ -91,6 +91,16 @@ async fn a_reply_may_take_longer_than_the_attempt_timeout() {
 }
 
 #[tokio::test]
+async fn a_request_may_take_longer_than_the_attempt_timeout() {
+    let node = Node::start();
+    let (config, _) = slow_config(&node, Duration::ZERO);
+    let config = ClientConfig { attempt_timeout: Duration::from_millis(300), ..config };
+    let client = Client::new(config).expect("create the client");
+
+    client.send("q", vec![message(LARGE_BODY_BYTES / 5)]).await.expect("send");
+}
+
+#[tokio::test]
 async fn a_handshake_may_take_longer_than_the_connect_timeout() {
     let node = Node::start();
     let (config, _) = slow_config(&node, Duration::from_millis(900));
