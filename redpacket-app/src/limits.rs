@@ -320,9 +320,10 @@ pub(crate) const GRPC_CONNECTION_TIMEOUTS: ConnectionTimeouts = ConnectionTimeou
 pub(crate) const HTTP_HEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Size of the request line and the headers.
 pub(crate) const MAX_HTTP_HEADER_BYTES: usize = 16 * 1024;
-/// Interval of gRPC keepalives, and the timeout for their replies.
+/// Interval of gRPC keepalives.
 pub(crate) const GRPC_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-pub(crate) const GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for the answer. On a slow network a ping waits behind large replies, such as a backup.
+pub(crate) const GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Concurrent gRPC calls of one connection, and calls that it may cancel at once.
 pub(crate) const MAX_GRPC_STREAMS: u32 = 4096;
 /// Size of a call's headers.

@@ -38,9 +38,11 @@ pub(crate) const GRPC_TIMEOUTS: ConnectionTimeouts = ConnectionTimeouts {
     first_bytes: Some((24, Duration::from_secs(10))),
     blocked_write: WRITE_STALL_TIMEOUT,
 };
-/// gRPC: interval and timeout of keep-alive pings.
+/// gRPC: interval of keep-alive pings.
 pub(crate) const GRPC_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-pub(crate) const GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// gRPC: time for the answer. On a slow network a ping waits behind large replies. With the interval
+/// it equals the default lease, so that the stream of a dead consumer takes no message twice.
+pub(crate) const GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// gRPC: the timeout at the public address. A worker in Node.js answers no ping while it computes.
 pub(crate) const PUBLIC_GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// gRPC: concurrent calls on one connection, or on one Exchange stream; further ones wait at the

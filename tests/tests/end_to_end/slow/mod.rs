@@ -9,6 +9,7 @@ mod costly_calls;
 mod counters;
 mod degradation;
 mod demo;
+mod downloads;
 mod examples;
 mod failover;
 mod forged_messages;
