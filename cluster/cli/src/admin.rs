@@ -2,6 +2,7 @@
 //! from the resulting [`NodeView`]s, for example to find the leader of a shard.
 
 use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures::future::join_all;
 use tercet_admin::health;
@@ -11,12 +12,15 @@ use tercet_admin::replica_check::Nodes;
 use tercet_proto::admin::v1::admin_client::AdminClient;
 use tercet_proto::admin::v1::{StatusReply, StatusRequest};
 use tercet_proto::credentials::Authorized;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::cluster_dir::NodeEntry;
 use crate::connection;
 use crate::error::Error;
-use crate::limits::STATUS_TIMEOUT;
+use crate::limits::{DOWN_AFTER, STATUS_TIMEOUT};
+
+/// The addresses of the nodes that this command has waited for in vain, and that have not responded since.
+static SILENT_ADDRESSES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// A node and its status.
 #[derive(Clone, Debug)]
@@ -27,16 +31,51 @@ pub struct NodeView {
     pub reply: Result<StatusReply, String>,
 }
 
-/// Fetches the status of every node.
+/// Fetches the status of every node, within [`STATUS_TIMEOUT`]. A stalled node looks like one that is down, so this
+/// is for showing and for polling. A decision needs [`wait_for_statuses`].
 pub async fn fetch_statuses(nodes: &[NodeEntry]) -> Vec<NodeView> {
-    join_all(nodes.iter().map(|entry| async {
-        let reply = timeout(STATUS_TIMEOUT, status(&entry.grpc)).await;
-        let timed_out = || Err(format!("no response within {} ms", STATUS_TIMEOUT.as_millis()));
-        let reply =
-            reply.unwrap_or_else(|_| timed_out()).and_then(|status| check_node(entry, status));
-        NodeView { node: entry.node.clone(), reply }
-    }))
-    .await
+    join_all(nodes.iter().map(fetch_status)).await
+}
+
+/// Fetches the status of every node, and gives a silent one [`DOWN_AFTER`] to respond. An overload stalls nodes for
+/// seconds, and that is when an operator needs the commands.
+///
+/// A command waits that long only once for a node that stays silent, and never for one that refuses connections.
+pub async fn wait_for_statuses(nodes: &[NodeEntry]) -> Vec<NodeView> {
+    join_all(nodes.iter().map(wait_for_status)).await
+}
+
+async fn wait_for_status(entry: &NodeEntry) -> NodeView {
+    let deadline = Instant::now() + DOWN_AFTER;
+    loop {
+        let began = Instant::now();
+        let view = fetch_status(entry).await;
+
+        if view.reply.is_ok() {
+            silent_addresses().remove(&entry.grpc);
+            return view;
+        }
+        let has_timed_out = began.elapsed() >= STATUS_TIMEOUT;
+        if !has_timed_out || silent_addresses().contains(&entry.grpc) {
+            return view;
+        }
+        if Instant::now() >= deadline {
+            silent_addresses().insert(entry.grpc.clone());
+            return view;
+        }
+    }
+}
+
+fn silent_addresses() -> MutexGuard<'static, BTreeSet<String>> {
+    SILENT_ADDRESSES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+async fn fetch_status(entry: &NodeEntry) -> NodeView {
+    let reply = match timeout(STATUS_TIMEOUT, status(&entry.grpc)).await {
+        Ok(reply) => reply.and_then(|status| check_node(entry, status)),
+        Err(_) => Err(format!("no response within {} ms", STATUS_TIMEOUT.as_millis())),
+    };
+    NodeView { node: entry.node.clone(), reply }
 }
 
 /// Fails if another node has answered. An entry whose node is not known yet has its address as its name.
@@ -114,11 +153,18 @@ pub(crate) mod tests {
         (listener, NodeEntry { node: "silent".to_owned(), grpc, ..NodeEntry::default() })
     }
 
-    #[tokio::test]
-    async fn a_node_that_does_not_answer_is_down() {
+    #[tokio::test(start_paused = true)]
+    async fn a_command_waits_only_once_for_a_node_that_does_not_answer() {
         let (_listener, node) = silent();
-        let views = fetch_statuses(&[node]).await;
-        assert!(views.len() == 1 && views[0].reply.is_err(), "{views:?}");
+        let nodes = [node];
+
+        for is_first in [true, false] {
+            let began = Instant::now();
+            let views = wait_for_statuses(&nodes).await;
+
+            assert!(views.len() == 1 && views[0].reply.is_err(), "{views:?}");
+            assert_eq!(began.elapsed() >= DOWN_AFTER, is_first, "{:?}", began.elapsed());
+        }
     }
 
     #[tokio::test]

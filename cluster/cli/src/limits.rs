@@ -37,10 +37,10 @@ pub(crate) const LOG_TAIL_LINES: usize = 15;
 /// Bytes at the end of a log that are searched for these lines.
 pub(crate) const LOG_TAIL_BYTES: u64 = 16 * 1024;
 
-/// A node that does not respond within this time is down. It includes a new connection, with TLS and one lost packet.
+/// A node that does not respond within this time is shown as down. It includes a new connection, with TLS and one lost packet.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// A command gives up when no node at all has responded for this long.
-pub(crate) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(8);
+/// A command acts as if a node were down only after it has been silent for this long.
+pub const DOWN_AFTER: Duration = Duration::from_secs(10);
 /// The balancer of a local cluster ends the connections to a node that does not answer for this long.
 /// It is shorter than the timeout of a TLS handshake, whose failure would count as an answer.
 pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(3);
@@ -52,8 +52,6 @@ pub(crate) const CHANGE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(12);
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time until a new member has copied a shard.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// How long a new member may be silent at the end of a move.
-pub(crate) const DOWN_AFTER: Duration = Duration::from_secs(8);
 /// How long a node that is catching up may be down.
 pub(crate) const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 

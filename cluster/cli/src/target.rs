@@ -12,7 +12,7 @@
 //!
 //! One node of a remote cluster is enough: the others are discovered through it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -25,16 +25,14 @@ use tercet_proto::admin::v1::admin_client::AdminClient;
 use tercet_proto::admin::v1::{StatusReply, StatusRequest};
 use tercet_proto::credentials::Authorized;
 use tokio::net::{TcpStream, lookup_host};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::admin::{self, NodeView};
 use crate::cluster_dir::{ClusterDir, ClusterFile, DEFAULT_DIR, NodeEntry, NodeKind};
 use crate::connection::{self, CredentialFiles};
 use crate::context::Contexts;
 use crate::error::Error;
-use crate::limits::{
-    CALL_TIMEOUT, DEV_GRPC_PORT, DEV_PROBE_TIMEOUT, DISCOVERY_TIMEOUT, STATUS_TIMEOUT,
-};
+use crate::limits::{CALL_TIMEOUT, DEV_GRPC_PORT, DEV_PROBE_TIMEOUT, STATUS_TIMEOUT};
 use crate::local;
 use crate::output::{Output, remember_host};
 use crate::safeguard;
@@ -396,7 +394,10 @@ fn current_or_previous(before: Vec<NodeEntry>, now: Vec<NodeEntry>) -> Vec<NodeE
 /// All nodes that the nodes at these addresses report. Fails if none of them responds.
 async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
     let entries: Vec<NodeEntry> = servers.iter().map(|server| entry(server, server)).collect();
-    let views = wait_for_any_status(&entries).await;
+    let mut views = admin::fetch_statuses(&entries).await;
+    if has_silent_kind(servers, &views) {
+        views = admin::wait_for_statuses(&entries).await;
+    }
     check_format_version(views.iter().filter_map(|view| view.reply.as_ref().ok()))?;
 
     let mut cluster = ClusterFile::default();
@@ -427,20 +428,18 @@ async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
     Ok(cluster)
 }
 
-/// The status of each node. If none responds and an attempt has timed out, it tries again: an
-/// overload stalls all nodes at once, and that is when an operator needs the commands.
-async fn wait_for_any_status(nodes: &[NodeEntry]) -> Vec<NodeView> {
-    let deadline = Instant::now() + DISCOVERY_TIMEOUT;
-    loop {
-        let began = Instant::now();
-        let views = admin::fetch_statuses(nodes).await;
-
-        let has_reply = views.iter().any(|view| view.reply.is_ok());
-        let has_timed_out = began.elapsed() >= STATUS_TIMEOUT;
-        if has_reply || !has_timed_out || Instant::now() >= deadline {
-            return views;
+/// Whether the queue nodes or the payment nodes among `servers` may all have missed a poll. One node of a kind reports
+/// the others, so a command need not wait for those. The kind of a silent server is known only by its port.
+fn has_silent_kind(servers: &[String], views: &[NodeView]) -> bool {
+    let mut known_ports = BTreeSet::new();
+    for (server, status) in admin::responding(views) {
+        known_ports.insert(port_of(server));
+        for member in status.shards.iter().flat_map(|shard| &shard.members) {
+            known_ports.insert(port_of(&member.grpc));
         }
     }
+
+    servers.iter().any(|server| !known_ports.contains(&port_of(server)))
 }
 
 /// Fails if all these nodes have another format version. A command would misread their replies. If
@@ -510,6 +509,19 @@ mod tests {
     use tercet_proto::admin::v1::{Member, ShardStatus};
 
     use super::*;
+
+    #[test]
+    fn discovery_waits_only_if_no_node_of_a_kind_responds() {
+        let member = Member { grpc: "three:3".to_owned(), ..Member::default() };
+        let shard = ShardStatus { members: vec![member], ..ShardStatus::default() };
+        let status = StatusReply { shards: vec![shard], ..StatusReply::default() };
+        let views = [NodeView { node: "one:1".to_owned(), reply: Ok(status) }];
+
+        for (silent, expected) in [("two:1", false), ("three:3", false), ("one:2", true)] {
+            let servers = ["one:1", silent].map(str::to_owned);
+            assert_eq!(has_silent_kind(&servers, &views), expected, "{silent}");
+        }
+    }
 
     #[test]
     fn an_unreachable_server_of_a_new_queue_cluster_is_a_queue_node() {

@@ -33,7 +33,7 @@ pub(crate) async fn accept_time(
     let cluster = options.cluster.nodes().await?;
     let (kind, name) = if is_app { (NodeKind::App, "app") } else { (NodeKind::Queue, "queue") };
     let nodes = cluster.of(kind);
-    let views = admin::fetch_statuses(nodes).await;
+    let views = admin::wait_for_statuses(nodes).await;
     let responding = nodes.iter().zip(&views).find(|(_, view)| view.reply.is_ok());
     let (node, _) = responding.ok_or_else(|| Error::Other(format!("no {name} node responds")))?;
     if !is_forced {

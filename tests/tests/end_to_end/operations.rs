@@ -3,7 +3,7 @@
 
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use rustix::process::Signal;
 use serde_json::json;
 use tercet_client::{Client, FilterKind, NewMessage, QueueAttributes, Receive, TopicAttributes};
-use tercet_tests::local::{LocalCluster, binary, signal};
+use tercet_tests::local::{LocalCluster, binary, output_text, signal};
 
 use tercet_tests::single_node::SingleNode;
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
@@ -152,6 +152,36 @@ fn commands_that_would_lose_a_majority_or_a_replica_are_refused() {
     cluster.run_ok(&["dev", "kill", "3"]);
     assert!(!cluster.run(&["node", "check-stop", "2"]).status.success(), "two nodes must stay up");
     cluster.run_ok(&["node", "check-stop", "3", "--wait", "60s"]);
+}
+
+/// Runs a command that begins while node 3 is stalled, for longer than one poll waits.
+fn run_during_stall(cluster: &LocalCluster, args: &[&str]) -> Output {
+    let pid = cluster.cluster_file()["queue"][2]["pid"].to_string().parse().expect("a pid");
+    signal(pid, Signal::STOP);
+
+    std::thread::scope(|scope| {
+        let command = scope.spawn(|| cluster.run(args));
+        std::thread::sleep(Duration::from_secs(4));
+        signal(pid, Signal::CONT);
+        command.join().expect("the thread ends")
+    })
+}
+
+#[cfg(feature = "slow")]
+#[test]
+fn a_stalled_node_is_not_taken_for_a_lost_one() {
+    let cluster = LocalCluster::start();
+    cluster.wait_until_healthy();
+
+    let recover = run_during_stall(&cluster, &["recover", "--lost", "3", "--dry-run"]);
+    assert!(output_text(&recover).contains("is running"), "{}", output_text(&recover));
+
+    let transfer = run_during_stall(&cluster, &["shard", "transfer-leader", "1", "--to", "3"]);
+    assert!(transfer.status.success(), "{}", output_text(&transfer));
+
+    cluster.run_ok(&["dev", "kill", "2"]);
+    let replace = run_during_stall(&cluster, &["node", "replace", "2", "--yes"]);
+    assert!(replace.status.success(), "{}", output_text(&replace));
 }
 
 /// Reads up to a line that starts with `prefix`.

@@ -167,7 +167,7 @@ pub async fn init_dev_server(file: &Path, address: String) -> Result<(), Error> 
 pub(crate) async fn export(options: &CommonOptions) -> Result<bool, Error> {
     let client = options.cluster.queue_client().await?;
     let nodes = options.cluster.nodes().await?;
-    let views = admin::fetch_statuses(nodes.of(NodeKind::Queue)).await;
+    let views = admin::wait_for_statuses(nodes.of(NodeKind::Queue)).await;
     let mut dead = admin::known_shards(&views);
     let replicas = admin::responding(&views).flat_map(|(_, status)| &status.shards);
     for leader in replicas.filter(|it| it.role() == Role::Leader && !it.cut_off) {

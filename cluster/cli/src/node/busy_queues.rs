@@ -7,7 +7,7 @@ use std::time::Duration;
 use tercet_client::MigrationPhase;
 use tokio::time::sleep;
 
-use crate::admin::{fetch_statuses, placement};
+use crate::admin::{placement, wait_for_statuses};
 use crate::cluster_dir::ClusterFile;
 use crate::error::Error;
 use crate::limits::STATUS_POLL_INTERVAL;
@@ -29,7 +29,7 @@ struct QueueLoad {
 
 /// Returns the number of queues that have moved. A queue that cannot move now stays.
 pub(super) async fn spread(options: &CommonOptions, cluster: &ClusterFile) -> Result<usize, Error> {
-    let views = fetch_statuses(&cluster.queue).await;
+    let views = wait_for_statuses(&cluster.queue).await;
     let before = fetch_queues(&cluster.queue, &views).await;
     let shards: Vec<u32> = placement(&views).shards.into_keys().collect();
     if before.is_empty() || shards.len() < 2 {

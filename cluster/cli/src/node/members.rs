@@ -62,9 +62,9 @@ impl<'a> Members<'a> {
         Ok(members)
     }
 
-    /// Fetches the status of every node.
+    /// Fetches the status of every node. It waits for those that are stalled.
     pub(super) async fn statuses(&self) -> Vec<NodeView> {
-        admin::fetch_statuses(self.nodes).await
+        admin::wait_for_statuses(self.nodes).await
     }
 
     pub(super) fn address(&self, node: &str) -> Result<&'a str, Error> {

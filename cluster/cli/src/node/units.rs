@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use tercet_admin::placement::{Placement, REPLICAS};
-use tokio::time::{Instant, sleep};
 
 use super::members::{Members, ShardChange};
 use super::placement::{
@@ -14,7 +13,6 @@ use super::placement::{
 use crate::admin::{known_shards, placement};
 use crate::cluster_dir::{ClusterFile, NodeKind};
 use crate::error::Error;
-use crate::limits::{DOWN_AFTER, STATUS_POLL_INTERVAL};
 use crate::output::Progress;
 
 /// A unit that was added.
@@ -81,7 +79,8 @@ pub async fn move_unit(
     };
     let moved = moved.await;
     // A step may fail for that reason, or the move may end with a replica too few.
-    if let Some(node) = first_down(&members, voters).await {
+    let responding = responding_nodes(&members.statuses().await);
+    if let Some(node) = voters.difference(&responding).next() {
         let step = moved.err().map(|error| format!(" ({error})")).unwrap_or_default();
         return Err(Error::Other(format!(
             "node {node} went down during the move{step}; start it and repeat the command, or \
@@ -92,19 +91,6 @@ pub async fn move_unit(
     spread_directory_over_sets(&members).await?;
     warn_of_zones(&members).await;
     Ok(())
-}
-
-/// One of `nodes` that does not respond for some seconds. A node that has just copied a shard may be slow.
-async fn first_down(members: &Members<'_>, mut nodes: BTreeSet<String>) -> Option<String> {
-    let until = Instant::now() + DOWN_AFTER;
-    loop {
-        let responding = responding_nodes(&members.statuses().await);
-        nodes.retain(|node| !responding.contains(node));
-        if nodes.is_empty() || Instant::now() > until {
-            return nodes.pop_first();
-        }
-        sleep(STATUS_POLL_INTERVAL).await;
-    }
 }
 
 /// The members of all shards but the directory. A shard without a leader has none.

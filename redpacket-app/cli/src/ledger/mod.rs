@@ -127,7 +127,7 @@ async fn list_suspense(cluster: &ClusterFile) -> Result<Vec<Record>, Error> {
 
 /// The shards of the ledger. Fails if no app node responds.
 async fn ledger_shards(cluster: &ClusterFile) -> Result<BTreeSet<u32>, Error> {
-    let views = admin::fetch_statuses(cluster.of(NodeKind::App)).await;
+    let views = admin::wait_for_statuses(cluster.of(NodeKind::App)).await;
     let replicas =
         views.iter().filter_map(|view| view.reply.as_ref().ok()).flat_map(|status| &status.shards);
     let ledgers = replicas.filter(|replica| replica.kind() == ShardKind::Ledger);
