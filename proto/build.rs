@@ -26,9 +26,11 @@ const CONTRACTS: [&str; 10] = [
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=tercet");
     let descriptors = protox::compile(CONTRACTS, ["."])?;
+
     let out_dir = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out_dir.join("tercet.bin"), descriptors.encode_to_vec())?;
     std::fs::write(out_dir.join("rpcs.rs"), implement_rpcs(&descriptors))?;
+
     // With `bytes`, message bodies are slices of the receive buffer and need no copy. With
     // `btree_map`, maps are encoded in a deterministic order.
     let generator = tonic_prost_build::configure()
@@ -74,6 +76,7 @@ fn implement_rpc(
     let reply = rust_path(method.output_type());
     let name = method.input_type().rsplit('.').next().unwrap_or_default();
     let id_items = if has_request_id(descriptors, name) { REQUEST_ID_ITEMS } else { "" };
+
     format!(
         "impl RequestMessage for {request} {{
             type Reply = {reply};

@@ -1,10 +1,11 @@
 //! `tercet`: the queue's server, its test server, and the operator's commands in one program.
 
+use std::error::Error;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-use clap::{Args as _, Command, FromArgMatches as _, Subcommand};
+use clap::{ArgMatches, Args as _, Command, FromArgMatches as _, Subcommand};
 use tercet_cli::output::{Output, note, out};
 use tercet_queue_server::{Config, DevOptions};
 
@@ -48,26 +49,9 @@ fn main() -> ExitCode {
 
 fn run() -> Result<ExitCode, clap::Error> {
     let matches = command_line().get_matches();
-    let usage_error = |text: &str| Err(command_line().error(ErrorKind::ArgumentConflict, text));
     match matches.subcommand() {
-        Some(("server", _)) => usage_error("`server` must be the first argument"),
-        Some(("dev", dev)) if dev.subcommand().is_none() => {
-            if dev.contains_id("dir") {
-                return usage_error(
-                    "--dir is for `tercet dev up`; keep the test server's data with --data DIR",
-                );
-            }
-            if dev.contains_id("server") || dev.contains_id("context") {
-                return usage_error(
-                    "`tercet dev` starts a server; --server and --context name one",
-                );
-            }
-            let mut options = DevOptions::from_arg_matches(dev)?;
-            options.json = dev.get_one("output") == Some(&Output::Json);
-            let file = options.init.clone();
-            let init = Box::new(move |address| Box::pin(init_dev(file.clone(), address)) as _);
-            Ok(tercet_queue_server::run_dev(options, init))
-        }
+        Some(("server", _)) => Err(usage_error("`server` must be the first argument")),
+        Some(("dev", dev)) if dev.subcommand().is_none() => run_test_server(dev),
         Some((name, _)) if HelpCommand::has_subcommand(name) => {
             Ok(write_help(HelpCommand::from_arg_matches(&matches)?))
         }
@@ -75,10 +59,32 @@ fn run() -> Result<ExitCode, clap::Error> {
     }
 }
 
+fn usage_error(text: &str) -> clap::Error {
+    command_line().error(ErrorKind::ArgumentConflict, text)
+}
+
+/// Runs `tercet dev` without a subcommand.
+fn run_test_server(dev: &ArgMatches) -> Result<ExitCode, clap::Error> {
+    if dev.contains_id("dir") {
+        return Err(usage_error(
+            "--dir is for `tercet dev up`; keep the test server's data with --data DIR",
+        ));
+    }
+    if dev.contains_id("server") || dev.contains_id("context") {
+        return Err(usage_error("`tercet dev` starts a server; --server and --context name one"));
+    }
+
+    let mut options = DevOptions::from_arg_matches(dev)?;
+    options.json = dev.get_one("output") == Some(&Output::Json);
+    let file = options.init.clone();
+    let init = Box::new(move |address| Box::pin(init_dev(file.clone(), address)) as _);
+    Ok(tercet_queue_server::run_dev(options, init))
+}
+
 /// Applies the file of `tercet dev --init`, if there is one.
-async fn init_dev(file: Option<PathBuf>, address: String) -> Result<(), String> {
+async fn init_dev(file: Option<PathBuf>, address: String) -> Result<(), Box<dyn Error>> {
     let Some(file) = file else { return Ok(()) };
-    tercet_cli::init_dev_server(&file, address).await.map_err(|error| error.to_string())
+    Ok(tercet_cli::init_dev_server(&file, address).await?)
 }
 
 fn write_help(command: HelpCommand) -> ExitCode {

@@ -16,9 +16,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     for folder in ["admin", "ledger", "pay"] {
         println!("cargo::rerun-if-changed={folder}");
     }
+
     let descriptors = protox::compile(CONTRACTS, [".."])?;
     let out_dir = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out_dir.join("redpacket.bin"), descriptors.encode_to_vec())?;
+
     let generator = tonic_prost_build::configure().bytes(".").btree_map(".");
     Ok(generator.codec_path("tercet_proto::codec::ExactCodec").compile_fds(descriptors)?)
 }

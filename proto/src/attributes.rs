@@ -1,14 +1,15 @@
-//! The attributes of a queue that have a single value, as one table. The flags and the output of the
-//! command, the keys of a definitions file, the console's form and the tags of SQS follow from it.
+//! The attributes of a queue that have a single value, as one table. The CLI's flags and output, the keys
+//! of a definitions file, the console's form and the tags of SQS are all derived from it.
 //!
 //! The dead-letter and transaction policies, the limits of single tenants and the metadata have
 //! several values, so each of these tools has its own form for them.
 
 use std::fmt::{self, Display};
+use std::num::ParseIntError;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::controls::{format_count, parse_count, parse_seconds};
+use crate::controls::{SettingError, format_count, parse_count, parse_seconds};
 use crate::queue::v1::{Backoff, QueueAttributes, Rate};
 
 /// One attribute of a queue.
@@ -257,6 +258,7 @@ pub fn defaults(is_fifo: bool) -> QueueAttributes {
     for attribute in ATTRIBUTES {
         attribute.set(&mut queue, attribute.default).expect("the table has valid defaults");
     }
+
     if is_fifo {
         queue.dedup_window_s = Some(FIFO_DEDUP_WINDOW_S);
         queue.group_batches = Some(true);
@@ -331,8 +333,10 @@ impl Attribute {
         })
     }
 
-    /// Sets it in `queue`. The server checks its range. Errors: a sentence with the expected form.
-    pub fn set(&self, queue: &mut QueueAttributes, text: &str) -> Result<(), String> {
+    /// Parses `text` and sets the attribute in `queue`. Only the server checks the range of the value.
+    ///
+    /// Errors: `text` does not have the form of this attribute's [`Field`].
+    pub fn set(&self, queue: &mut QueueAttributes, text: &str) -> Result<(), SettingError> {
         match self.field {
             Field::Messages(select) => *select(queue) = Some(parse_number(text)?),
             Field::Bytes(select) => *select(queue) = Some(parse_number(text)?),
@@ -345,7 +349,7 @@ impl Attribute {
         Ok(())
     }
 
-    /// Gives it the value that it has in `other`, if it is absent in `queue`.
+    /// Copies the attribute from `other`, if it is absent in `queue`.
     pub fn fill_from(&self, queue: &mut QueueAttributes, other: &QueueAttributes) {
         if let (None, Some(value)) = (self.get(queue), self.get(other)) {
             self.set(queue, &value.to_string()).expect("a printed value can be parsed");
@@ -361,12 +365,12 @@ pub fn single_values(queue: &QueueAttributes) -> QueueAttributes {
     QueueAttributes { dead_letter, transaction, metadata, tenants, ..*queue }
 }
 
-fn parse_number<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|error| format!("{text:?} is not a whole number: {error}"))
+fn parse_number<T: FromStr<Err = ParseIntError>>(text: &str) -> Result<T, SettingError> {
+    text.parse().map_err(|cause| SettingError::Number { text: text.to_owned(), cause })
 }
 
-fn parse_switch(text: &str) -> Result<bool, String> {
-    text.to_ascii_lowercase().parse().map_err(|_| format!("{text:?} is neither true nor false"))
+fn parse_switch(text: &str) -> Result<bool, SettingError> {
+    text.to_ascii_lowercase().parse().map_err(|_| SettingError::Switch(text.to_owned()))
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Where the messages of a queue have gone, in the words that all tools use.
+//! Accounts for the messages of a queue: how many came in, are stored, and have left. All tools use these
+//! terms.
 
 use crate::queue::v1::{GetRedriveReply, QueueCounters};
 

@@ -42,7 +42,13 @@ pub struct KeyFileError {
     pub reason: String,
 }
 
-/// A key pair, or a role and a token for it. If they are from a file, calls follow its changes.
+impl KeyFileError {
+    fn new(file: &Path, reason: impl fmt::Display) -> Self {
+        Self { file: file.display().to_string(), reason: reason.to_string() }
+    }
+}
+
+/// A key pair, or a role and a token for it. Credentials from a file are reloaded when the file changes.
 #[derive(Clone, Eq)]
 pub struct Credentials {
     id: String,
@@ -72,31 +78,32 @@ impl Credentials {
     /// Reads a file that contains the id and the secret, separated by white space. Fails if the
     /// file is unreadable or malformed, or if users outside its owner and group have access to it.
     pub fn read(file: &Path) -> Result<Self, KeyFileError> {
-        let to_error = |reason: String| KeyFileError { file: file.display().to_string(), reason };
-        let metadata = std::fs::metadata(file).map_err(|error| to_error(error.to_string()))?;
+        let metadata = std::fs::metadata(file).map_err(|error| KeyFileError::new(file, error))?;
         let mode = metadata.permissions().mode() & 0o777;
         if mode & 0o007 != 0 {
             let text =
                 format!("other users can read this key file (mode {mode:o}); set its mode to 600");
-            return Err(to_error(text));
+            return Err(KeyFileError::new(file, text));
         }
-        let text = std::fs::read_to_string(file).map_err(|error| to_error(error.to_string()))?;
+
+        let text = std::fs::read_to_string(file).map_err(|error| KeyFileError::new(file, error))?;
         match text.split_whitespace().collect::<Vec<_>>()[..] {
             [id, secret] => {
                 Ok(Self { source: Some(Source::KeyFile(file.to_owned())), ..Self::new(id, secret) })
             }
-            _ => Err(to_error("expected a key id and a secret, separated by a space".to_owned())),
+            _ => {
+                Err(KeyFileError::new(file, "expected a key id and a secret, separated by a space"))
+            }
         }
     }
 
     /// Assumes a role, given by its name or its ARN, with the OIDC token in a file. Kubernetes keeps such a file
     /// up to date. Fails if it is unreadable or empty.
     pub fn of_role(role: &str, token_file: &Path) -> Result<Self, KeyFileError> {
-        let file = token_file.display().to_string();
         let token = match std::fs::read_to_string(token_file) {
             Ok(text) if !text.trim().is_empty() => text.trim().to_owned(),
-            Ok(_) => return Err(KeyFileError { file, reason: "it has no token".to_owned() }),
-            Err(error) => return Err(KeyFileError { file, reason: error.to_string() }),
+            Ok(_) => return Err(KeyFileError::new(token_file, "it has no token")),
+            Err(error) => return Err(KeyFileError::new(token_file, error)),
         };
 
         let name = role.rsplit('/').next().unwrap_or(role);
@@ -119,7 +126,7 @@ impl Credentials {
         }
     }
 
-    /// What their file has now. `None` without a file, and while it is being replaced.
+    /// Reads the file again. Returns `None` without a file, and while the file is being replaced.
     fn reload(&self) -> Option<Self> {
         match self.source.as_ref()? {
             Source::KeyFile(file) => Self::read(file).ok(),
@@ -130,7 +137,8 @@ impl Credentials {
     /// Parses the value of an `authorization` header. Returns `None` if it is malformed.
     #[must_use]
     pub fn from_header(value: &str) -> Option<Self> {
-        let text = String::from_utf8(STANDARD.decode(value.strip_prefix(SCHEME)?).ok()?).ok()?;
+        let decoded = STANDARD.decode(value.strip_prefix(SCHEME)?).ok()?;
+        let text = String::from_utf8(decoded).ok()?;
         let (id, secret) = text.split_once(':')?;
         Some(Self::new(id, secret))
     }
@@ -205,7 +213,8 @@ impl CallCredentials {
     /// uses TLS.
     #[must_use]
     pub fn new(credentials: Option<&Credentials>, address: &str, is_encrypted: bool) -> Self {
-        let header = credentials.map(|it| Arc::new(Mutex::new(CurrentHeader::new(it.clone()))));
+        let header = credentials
+            .map(|credentials| Arc::new(Mutex::new(CurrentHeader::new(credentials.clone()))));
         Self { header, is_secure: is_encrypted || is_loopback_address(address) }
     }
 }
@@ -215,6 +224,7 @@ impl Interceptor for CallCredentials {
         if let Some(value) = traces::traceparent().and_then(|value| value.parse().ok()) {
             request.metadata_mut().insert(traces::TRACEPARENT, value);
         }
+
         let Some(header) = &self.header else { return Ok(request) };
         if !self.is_secure {
             let text = "sending a key pair to another machine requires TLS; configure certificates";
@@ -234,6 +244,7 @@ pub fn is_loopback_address(address: &str) -> bool {
     if address.contains('@') {
         return false;
     }
+
     let address = address.split_once("://").map_or(address, |(_, host)| host);
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let ip = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();

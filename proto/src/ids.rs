@@ -2,6 +2,13 @@
 
 const LOW_48_BITS: u128 = (1 << 48) - 1;
 
+/// A text is neither a `MessageId` nor the numeric id of a message.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("\"{text:.60}\" is not the id of a message; give its MessageId, which is a UUID")]
+pub struct InvalidMessageId {
+    text: String,
+}
+
 /// Formats 128 bits as a UUID. The version and variant bits are set to those of a random UUID
 /// (version 4), because some clients check them.
 #[must_use]
@@ -16,7 +23,7 @@ pub fn uuid(bits: u128) -> String {
 #[must_use]
 pub fn parse_uuid(text: &str) -> Option<u128> {
     let bits = u128::from_str_radix(&text.replace('-', ""), 16).ok()?;
-    uuid(bits).eq_ignore_ascii_case(text).then_some(bits)
+    if uuid(bits).eq_ignore_ascii_case(text) { Some(bits) } else { None }
 }
 
 /// The `MessageId` of a message. Its second and last fields together are the message's numeric id in
@@ -25,18 +32,21 @@ pub fn parse_uuid(text: &str) -> Option<u128> {
 #[must_use]
 pub fn message_uuid(cluster: u64, sent_ms: u64, id: u64) -> String {
     let high = mix_bits(mix_bits(cluster ^ sent_ms) ^ id);
-    let (hash, id) = (u128::from(high) << 64 | u128::from(mix_bits(high)), u128::from(id));
-    uuid(hash & !(0xffff << 80 | LOW_48_BITS) | (id >> 48) << 80 | id & LOW_48_BITS)
+    let hash = u128::from(high) << 64 | u128::from(mix_bits(high));
+
+    // The high 16 bits of the id are the second field, and the low 48 bits are the last.
+    let id = u128::from(id);
+    let id_fields = (id >> 48) << 80 | id & LOW_48_BITS;
+    uuid(hash & !(0xffff << 80 | LOW_48_BITS) | id_fields)
 }
 
 /// The numeric id of a message, from its `MessageId` or from decimal digits.
-///
-/// Errors: a sentence that names the text and the expected forms.
-pub fn parse_message_id(text: &str) -> Result<u64, String> {
-    let in_uuid = |bits: u128| u64::try_from((bits >> 80 & 0xffff) << 48 | bits & LOW_48_BITS).ok();
-    parse_uuid(text).and_then(in_uuid).or_else(|| text.parse().ok()).ok_or_else(|| {
-        format!("\"{text:.60}\" is not the id of a message; give its MessageId, which is a UUID")
-    })
+pub fn parse_message_id(text: &str) -> Result<u64, InvalidMessageId> {
+    let id = match parse_uuid(text) {
+        Some(bits) => u64::try_from((bits >> 80 & 0xffff) << 48 | bits & LOW_48_BITS).ok(),
+        None => text.parse().ok(),
+    };
+    id.ok_or_else(|| InvalidMessageId { text: text.to_owned() })
 }
 
 /// Mixes all bits. Source: the final steps of SplitMix64.

@@ -9,7 +9,7 @@ mod books;
 pub mod codec;
 pub mod controls;
 pub mod credentials;
-mod grants;
+pub mod grants;
 pub mod ids;
 pub mod limits;
 pub mod outcome;

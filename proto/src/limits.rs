@@ -1,7 +1,7 @@
 //! Limits that clients and servers must agree on. They must not be lowered in a rolling upgrade.
 
 /// Maximum number of messages in one Send or Receive, and of receipts in one Ack, Extend or
-/// Release.
+/// Release (the API's name for a nack).
 pub const MAX_MESSAGES_PER_CALL: usize = 128;
 /// Maximum total size of the message bodies in one Send.
 pub const MAX_BODY_BYTES_PER_CALL: usize = 16 * 1024 * 1024;
@@ -23,9 +23,9 @@ pub const SESSION_WINDOW: usize = 1024;
 
 /// How long a node waits for the status of another when it computes the health for its metrics.
 pub const HEALTH_STATUS_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(800);
-/// With a smaller share of a disk free, the health has a warning.
+/// If less of a disk is free, the cluster's health shows a warning.
 pub const MIN_DISK_FREE_PERCENT: u64 = 10;
 
-// Leaves room for headers, receipts and framing.
+// Leaves space for headers, receipts and framing.
 const _: () = assert!(MAX_BODY_BYTES_PER_CALL + 2 * 1024 * 1024 <= MAX_WIRE_BYTES);
 const _: () = assert!(MAX_MESSAGES_PER_CALL <= SESSION_WINDOW);

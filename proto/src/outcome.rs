@@ -8,7 +8,7 @@
 //!  tercet-refusal         number of the refusal
 //!  tercet-leader          host:port of the leader
 //!  tercet-retry-after-ms  time to wait before the next try
-//!  tercet-shard           the shard that holds the queue, if the request named the wrong shard
+//!  tercet-shard           the shard that stores the queue, if the request named the wrong shard
 //! ```
 //!
 //! Callers need to know whether a failed call may have been applied. gRPC status codes cannot
@@ -33,7 +33,7 @@ pub const REFUSAL: &str = "tercet-refusal";
 pub const LEADER: &str = "tercet-leader";
 /// Trailer: milliseconds to wait before the next try.
 pub const RETRY_AFTER_MS: &str = "tercet-retry-after-ms";
-/// Trailer: the shard that holds the queue.
+/// Trailer: the shard that stores the queue.
 pub const SHARD: &str = "tercet-shard";
 
 /// Trailer of gRPC's own retry policy: the milliseconds to wait in place of its backoff, or -1 for no
@@ -64,16 +64,20 @@ pub const QUEUE_MIGRATED: u16 = 80;
 /// Too many messages of the queue are leased. A receive can succeed again once some leases have
 /// ended.
 pub const TOO_MANY_LEASED: u16 = 23;
-/// The queue has no room for these messages.
+/// The queue is full.
 pub const QUEUE_FULL: u16 = 21;
-/// A quota has no room for these messages.
+/// These messages would exceed a quota for stored bytes.
 pub const STORAGE_QUOTA_EXCEEDED: u16 = API_REFUSALS + 38;
-/// The queue was deleted while the call was on its way.
+/// The queue was deleted while the call was in progress.
 pub const QUEUE_MISSING: u16 = 3;
 /// The message is no longer in its queue.
 pub const MESSAGE_MISSING: u16 = 45;
 /// The dead-letter queue named in the request does not exist.
 pub const DEAD_LETTER_QUEUE_MISSING: u16 = 13;
+/// The call has no key pair, and the address demands one.
+pub const KEY_NEEDED: u16 = API_REFUSALS + 25;
+/// The key pair is not known or has expired, or its secret is wrong.
+pub const KEY_WRONG: u16 = API_REFUSALS + 27;
 /// The key pair lacks the permission for this call.
 pub const PERMISSION_DENIED: u16 = API_REFUSALS + 31;
 /// The caller has too many sessions.
@@ -114,7 +118,7 @@ pub struct Hint {
     pub leader: Option<String>,
     /// Time to wait before the next try.
     pub retry_after: Option<Duration>,
-    /// The shard that holds the queue, if the request named the wrong shard.
+    /// The shard that stores the queue, if the request named the wrong shard.
     pub shard: Option<u32>,
 }
 
@@ -154,7 +158,8 @@ pub fn with_outcome(code: Code, text: &str, outcome: &Outcome) -> Status {
     Status::with_metadata(code, text, trailers)
 }
 
-/// A full queue and a rate limit have the same code. The pushback tells them apart.
+/// The value for [`PUSHBACK_MS`], if any. A full queue and a rate limit have the same gRPC code, and only the
+/// pushback tells a client that retrying the first is useless.
 fn pushback(code: Code, outcome: &Outcome) -> Option<MetadataValue<Ascii>> {
     let is_limit = code == Code::ResourceExhausted;
     match outcome {
@@ -171,8 +176,8 @@ fn pushback(code: Code, outcome: &Outcome) -> Option<MetadataValue<Ascii>> {
 impl Hint {
     fn write(&self, trailers: &mut MetadataMap) {
         // Non-ASCII addresses cannot be used and are omitted.
-        if let Some(leader) =
-            self.leader.as_deref().and_then(|leader| MetadataValue::try_from(leader).ok())
+        if let Some(leader) = &self.leader
+            && let Ok(leader) = MetadataValue::try_from(leader.as_str())
         {
             trailers.insert(LEADER, leader);
         }
@@ -227,6 +232,7 @@ pub fn failure_of(status: &Status) -> Failure {
         Outcome::NotApplied(hint) => (FailureOutcome::NotApplied, 0, hint),
         Outcome::Unknown(hint) => (FailureOutcome::Unknown, 0, hint),
     };
+
     Failure {
         code: u32::from(code_number(status.code())),
         text: status.message().to_owned(),
@@ -242,15 +248,20 @@ pub fn failure_of(status: &Status) -> Failure {
 #[must_use]
 pub fn status_of(failure: &Failure) -> Status {
     let hint = Hint {
-        leader: Some(failure.leader.clone()).filter(|leader| !leader.is_empty()),
-        retry_after: Some(failure.retry_after_ms).filter(|ms| *ms > 0).map(Duration::from_millis),
+        leader: if failure.leader.is_empty() { None } else { Some(failure.leader.clone()) },
+        retry_after: match failure.retry_after_ms {
+            0 => None,
+            ms => Some(Duration::from_millis(ms)),
+        },
         shard: failure.shard,
     };
+
     let outcome = match (failure.outcome(), u16::try_from(failure.refusal)) {
         (FailureOutcome::Refused, Ok(number)) => Outcome::Refused { number },
         (FailureOutcome::NotApplied, _) => Outcome::NotApplied(hint),
         _ => Outcome::Unknown(hint),
     };
+
     let code = i32::try_from(failure.code).map_or(Code::Unknown, Code::from_i32);
     with_outcome(code, &failure.text, &outcome)
 }

@@ -31,6 +31,7 @@ impl QueueAttributes {
         let backoff = self.backoff.unwrap_or_default();
         let mut wait_ms = u64::from(backoff.min_ms);
         let mut elapsed_ms = 0;
+
         for attempts in 1..at_most {
             elapsed_ms += u64::from(self.lease_s()) * 1_000 + wait_ms;
             if elapsed_ms >= u64::from(self.retention_s()) * 1_000 {

@@ -55,17 +55,22 @@ pub fn system_attributes(
     source: Source<'_>,
     message: &Message,
 ) -> impl Iterator<Item = (&'static str, String)> + use<> {
-    // Only a dead letter has an origin here. Its receives include those in its source queue. A
-    // subscription, whose origin is `topic/name`, is no such queue.
+    // Only a dead letter has an origin here, and its receives include those in its source queue. The origin
+    // of a subscription's dead letter is `topic/name`, which is not a queue that SQS could name.
     let origin =
         message.origin.as_ref().filter(|origin| !origin.redriven && !origin.queue.contains('/'));
     let earlier_receives = origin.map_or(0, |origin| origin.times_received);
+    // Both counts come from the wire, so their sum could overflow.
     let receives = message.times_received.saturating_add(earlier_receives);
-    let first_received_ms = origin.map(|origin| origin.first_received_ms).filter(|ms| *ms > 0);
-    let first_received_ms = first_received_ms.unwrap_or(message.first_received_ms);
+    let first_received_ms = match origin {
+        Some(origin) if origin.first_received_ms > 0 => origin.first_received_ms,
+        _ => message.first_received_ms,
+    };
     let source_arn = origin.map(|origin| arn("sqs", source.region, &origin.queue));
+
     // A standard queue stores `MessageGroupId` as the tenant.
     let group = if message.group.is_empty() { &message.tenant } else { &message.group };
+
     let mut attributes = vec![
         ("SenderId", ACCOUNT.to_owned()),
         ("SentTimestamp", message.enqueued_ms.to_string()),
@@ -83,6 +88,7 @@ pub fn system_attributes(
         attributes.push(("MessageDeduplicationId", dedup_id));
         attributes.push(("SequenceNumber", sequence_number(message.sequence)));
     }
+
     attributes.into_iter().filter(|(_, value)| !value.is_empty())
 }
 
@@ -96,12 +102,12 @@ pub struct ReceiptHandle {
     pub message_number: u64,
 }
 
-/// Why a text is no receipt handle of a queue.
+/// Why a text is not a receipt handle of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReceiptHandleError {
-    /// It is none at all.
+    /// It is malformed, or its checksum is wrong.
     Invalid,
-    /// It is one of another queue.
+    /// It belongs to another queue.
     OtherQueue,
 }
 
@@ -124,15 +130,16 @@ impl ReceiptHandle {
         else {
             return Err(ReceiptHandleError::Invalid);
         };
+
         let fields = [delivery_number, message_number, queue_hash].map(u64::from_be_bytes);
         let [delivery_number, message_number, queue_hash] = fields;
         if checksum(fields) != u64::from_be_bytes(sum) {
-            Err(ReceiptHandleError::Invalid)
-        } else if queue_hash == name_hash(queue) {
-            Ok(Self { delivery_number, message_number })
-        } else {
-            Err(ReceiptHandleError::OtherQueue)
+            return Err(ReceiptHandleError::Invalid);
         }
+        if queue_hash != name_hash(queue) {
+            return Err(ReceiptHandleError::OtherQueue);
+        }
+        Ok(Self { delivery_number, message_number })
     }
 }
 

@@ -84,10 +84,14 @@ pub fn header(headers: &HeaderMap) -> Option<&str> {
 
 /// The context in a `traceparent`, or `None` if the header is absent or invalid.
 fn parse(traceparent: Option<&str>) -> Option<Context> {
-    let value = traceparent.filter(|value| (1..=MAX_TRACEPARENT_BYTES).contains(&value.len()))?;
+    let value = traceparent?;
+    if !(1..=MAX_TRACEPARENT_BYTES).contains(&value.len()) {
+        return None;
+    }
+
     let headers = HashMap::from([(TRACEPARENT.to_owned(), value.to_owned())]);
     let context = TraceContextPropagator::new().extract_with_context(&Context::new(), &headers);
-    context.has_active_span().then_some(context)
+    if context.has_active_span() { Some(context) } else { None }
 }
 
 /// The context in a `traceparent`, if the header is valid and its trace is sampled.
@@ -108,6 +112,7 @@ fn to_traceparent(context: &Context) -> Option<String> {
     if !is_context_sampled(context) {
         return None;
     }
+
     let mut headers = HashMap::new();
     TraceContextPropagator::new().inject_context(context, &mut headers);
     headers.remove(TRACEPARENT)

@@ -29,8 +29,13 @@ impl Backoff {
     pub fn pause(&mut self, random: u64) -> Duration {
         let doubled =
             1_u32.checked_shl(self.tries).and_then(|factor| self.first.checked_mul(factor));
-        let longest = micros(doubled.map_or(self.cap, |pause| pause.min(self.cap)));
+        let longest = match doubled {
+            Some(pause) => micros(pause.min(self.cap)),
+            None => micros(self.cap),
+        };
+        // `after` lets the caller start at any count.
         self.tries = self.tries.saturating_add(1);
+
         let half = longest / 2;
         Duration::from_micros(half + random % (longest - half + 1))
     }
@@ -43,7 +48,7 @@ impl Backoff {
 
 /// Microseconds, clamped to `u64::MAX / 2` so that the jitter arithmetic cannot overflow.
 fn micros(pause: Duration) -> u64 {
-    u64::try_from(pause.as_micros()).map_or(u64::MAX / 2, |micros| micros.min(u64::MAX / 2))
+    u64::try_from(pause.as_micros()).unwrap_or(u64::MAX).min(u64::MAX / 2)
 }
 
 #[cfg(test)]

@@ -30,6 +30,8 @@ use crate::state::ClientState;
 /// redirects to the leader and retries. A dropped call may or may not have been applied. Messages
 /// of a dropped receive are redelivered when their leases expire, so cancel a waiting receive with
 /// [`Receive::cancel`] instead.
+///
+/// Each method names its typical refusals. [`Error`] lists the failures that all calls have in common.
 #[derive(Clone, Debug)]
 pub struct Client {
     state: Arc<ClientState>,
@@ -68,7 +70,7 @@ impl Default for Receive {
     }
 }
 
-/// Options of [`Client::release`].
+/// Options of [`Client::release`], which nacks messages.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Release {
     /// Time until the messages become visible again.
@@ -89,13 +91,9 @@ impl Client {
     /// answered within the call timeout; `Refused`, if the credentials are invalid.
     pub async fn connect(config: ClientConfig) -> Result<Self, Error> {
         let client = Self::new(config)?;
-        match client
-            .run(
-                ListQueuesRequest { limit: 1, ..ListQueuesRequest::default() },
-                CallTarget::Anywhere,
-            )
-            .await
-        {
+
+        let probe = ListQueuesRequest { limit: 1, ..ListQueuesRequest::default() };
+        match client.run(probe, CallTarget::Anywhere).await {
             // The credentials are valid even if they may not list queues.
             Ok(_) | Err(Error::Refused { number: PERMISSION_DENIED, .. }) => Ok(client),
             Err(error) => Err(error),
@@ -128,12 +126,18 @@ impl Client {
     ///
     /// Takes 1 to 128 messages and returns their ids in order. The current trace is propagated in a
     /// header.
+    ///
+    /// Errors: `Refused`, if the queue does not exist or is full, if a quota is exceeded, or if the
+    /// number of messages, a body or another field is out of range.
     pub async fn send(&self, queue: &str, messages: Vec<NewMessage>) -> Result<SendReply, Error> {
         self.send_with_key(queue, String::new(), messages).await
     }
 
     /// As [`Self::send`]. For five minutes, another send with the same `idempotency_key` stores nothing and
     /// gets the first reply, also if it comes from another process.
+    ///
+    /// Errors: as for [`Self::send`]. Also `Refused`, if the key is too long, or was used for a
+    /// different number of messages.
     pub async fn send_with_key(
         &self,
         queue: &str,
@@ -145,6 +149,7 @@ impl Client {
             otel.kind = "producer",
             messaging.destination.name = queue
         );
+
         let sending = async {
             messages.iter_mut().for_each(|message| traces::inject(&mut message.headers));
             let call = SendRequest {
@@ -160,12 +165,16 @@ impl Client {
 
     /// Receives messages and leases them. The result is empty if no message arrived during the
     /// wait. The call timeout starts when the wait ends.
+    ///
+    /// Errors: `Refused`, if the queue does not exist, or if an option is out of range. A receive
+    /// that does not wait is also refused while too many messages are in flight.
     pub async fn receive(&self, queue: &str, mut receive: Receive) -> Result<Vec<Message>, Error> {
         receive.wait = receive.wait.min(Duration::from_millis(u64::from(MAX_WAIT_MS)));
         let call = receive_request(queue, &receive);
         let until = Instant::now() + receive.wait;
+
         let reply = self
-            .poll(call, queue, (until, receive.cancel), |reply| reply.messages.is_empty())
+            .poll(call, queue, until, receive.cancel, |reply| reply.messages.is_empty())
             .await?;
         Ok(reply.messages)
     }
@@ -177,12 +186,14 @@ impl Client {
         &self,
         call: V,
         queue: &str,
-        (until, cancel): (Instant, Option<watch::Receiver<bool>>),
+        until: Instant,
+        cancel: Option<watch::Receiver<bool>>,
         is_empty: fn(&V::Reply) -> bool,
     ) -> Result<V::Reply, Error> {
         loop {
             let options = CallOptions { cancel: cancel.clone(), ..self.options(until) };
             let reply = self.state.request(call.clone(), CallTarget::Queue(queue), options).await?;
+
             let is_wait_over = until.saturating_duration_since(Instant::now()) < POLL_SLACK
                 || is_cancelled(cancel.as_ref());
             if !is_empty(&reply) || is_wait_over || self.repeated_id.is_some() {
@@ -222,8 +233,11 @@ impl Client {
         Ok(self.run(call, CallTarget::Queue(queue)).await?.results)
     }
 
-    /// Returns messages to the queue before their leases end. One result for each receipt, in
+    /// Nacks messages: returns them to the queue before their leases end. One result for each receipt, in
     /// order. A lease that has already ended counts as a success.
+    ///
+    /// Errors: `Refused`, if the queue does not exist, if a receipt is invalid, or if the delay is
+    /// out of range.
     pub async fn release(
         &self,
         queue: &str,
@@ -242,6 +256,8 @@ impl Client {
 
     /// Shows messages without receiving them. `after`: the cursor of the previous page, empty for
     /// the first.
+    ///
+    /// Errors: `Refused`, if the queue does not exist, or if the cursor or `limit` is invalid.
     pub async fn peek(
         &self,
         queue: &str,

@@ -52,19 +52,22 @@ struct Topology {
 impl Cluster {
     /// The configured nodes. Errors: `NotApplied`, if an address is invalid or none is given.
     pub(crate) fn new(config: &ClientConfig) -> Result<Self, Error> {
-        let connect = |address: &String| Node::new(address, config).map(Arc::new);
-        let nodes =
-            config.nodes.iter().take(MAX_NODES).map(connect).collect::<Result<Vec<_>, _>>()?;
+        let nodes = config
+            .nodes
+            .iter()
+            .take(MAX_NODES)
+            .map(|address| Node::new(address, config).map(Arc::new));
+        let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
         if nodes.is_empty() {
             return Err(Error::NotApplied { reason: "no node is configured".to_owned() });
         }
-        let (leaders, suspects, searches) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+
         let topology = Topology {
             configured_count: nodes.len(),
             nodes,
-            leaders,
-            suspects,
-            searches,
+            leaders: BTreeMap::new(),
+            suspects: BTreeMap::new(),
+            searches: BTreeMap::new(),
             next_index: 0,
         };
         Ok(Self {
@@ -90,6 +93,7 @@ impl Cluster {
             }
             topology.search_lock(shard)
         };
+
         let turn = async {
             let mut next_try = search.lock().await;
             sleep_until(*next_try).await;
@@ -99,6 +103,7 @@ impl Cluster {
             () = turn => {}
             () = self.wait_for_leader(shard) => {}
         }
+
         let mut topology = self.topology.lock();
         topology.leader(shard).unwrap_or_else(|| topology.next_node())
     }
@@ -125,12 +130,13 @@ impl Cluster {
     pub(crate) fn set_leader(&self, shard: u32, node: &Arc<Node>) {
         let mut topology = self.topology.lock();
         topology.suspects.remove(node.address());
-        if !topology.leaders.get(&shard).is_some_and(|leader| Arc::ptr_eq(leader, node)) {
-            topology.leaders.insert(shard, Arc::clone(node));
-            topology.searches.remove(&shard);
-            drop(topology);
-            self.leader_found.notify_waiters();
+        if topology.is_leader(shard, node) {
+            return;
         }
+
+        topology.record_leader(shard, Arc::clone(node));
+        drop(topology);
+        self.leader_found.notify_waiters();
     }
 
     /// Records that a call for `shard` failed at `node`, and caches the `leader` to which that node
@@ -144,14 +150,15 @@ impl Cluster {
     ) -> bool {
         let mut topology = self.topology.lock();
         let is_suspected = leader.is_some_and(|leader| topology.is_suspected(leader));
-        if let Some(leader) = leader.filter(|_| !is_suspected)
-            && let Some(leader) = topology.get_or_add_node(leader, &self.config)
+
+        if !is_suspected
+            && let Some(address) = leader
+            && let Some(leader) = topology.get_or_add_node(address, &self.config)
         {
-            topology.leaders.insert(shard, leader);
-            topology.searches.remove(&shard);
+            topology.record_leader(shard, leader);
             drop(topology);
             self.leader_found.notify_waiters();
-        } else if topology.leaders.get(&shard).is_some_and(|leader| Arc::ptr_eq(leader, node)) {
+        } else if topology.is_leader(shard, node) {
             topology.leaders.remove(&shard);
         }
         !is_suspected
@@ -168,11 +175,20 @@ impl Cluster {
 }
 
 impl Topology {
+    /// The cached leader of `shard`, unless it has failed recently.
     fn leader(&self, shard: u32) -> Option<Arc<Node>> {
-        self.leaders
-            .get(&shard)
-            .filter(|leader| !self.is_suspected(leader.address()))
-            .map(Arc::clone)
+        let leader = self.leaders.get(&shard)?;
+        if self.is_suspected(leader.address()) { None } else { Some(Arc::clone(leader)) }
+    }
+
+    fn is_leader(&self, shard: u32, node: &Arc<Node>) -> bool {
+        self.leaders.get(&shard).is_some_and(|leader| Arc::ptr_eq(leader, node))
+    }
+
+    /// Caches the leader of `shard`, which ends the search for it.
+    fn record_leader(&mut self, shard: u32, leader: Arc<Node>) {
+        self.leaders.insert(shard, leader);
+        self.searches.remove(&shard);
     }
 
     fn is_suspected(&self, address: &str) -> bool {
@@ -183,18 +199,21 @@ impl Topology {
     /// failed.
     fn next_node(&mut self) -> Arc<Node> {
         let count = self.nodes.len();
-        let is_available = |step: &usize| {
-            !self.is_suspected(self.nodes[(self.next_index + step) % count].address())
-        };
-        let index = (self.next_index + (0..count).find(is_available).unwrap_or(0)) % count;
+        let mut candidates = (0..count).map(|step| (self.next_index + step) % count);
+        let available = candidates.find(|index| !self.is_suspected(self.nodes[*index].address()));
+        let index = available.unwrap_or(self.next_index % count);
+
         self.next_index = index + 1;
         Arc::clone(&self.nodes[index])
     }
 
     /// The lock for searching the leader of `shard`.
     fn search_lock(&mut self, shard: u32) -> Arc<tokio::sync::Mutex<Instant>> {
-        let new = || Arc::new(tokio::sync::Mutex::new(Instant::now()));
-        Arc::clone(self.searches.entry(shard).or_insert_with(new))
+        let lock = self
+            .searches
+            .entry(shard)
+            .or_insert_with(|| Arc::new(tokio::sync::Mutex::new(Instant::now())));
+        Arc::clone(lock)
     }
 
     /// The node at `address`, which is added if it is new. If the list is full, the oldest node
@@ -207,6 +226,7 @@ impl Topology {
         if self.configured_count >= MAX_NODES {
             return None;
         }
+
         let node = Arc::new(Node::new(address, config).ok()?);
         if self.nodes.len() >= MAX_NODES {
             self.nodes.remove(self.configured_count);

@@ -9,8 +9,9 @@ use crate::credentials::Credentials;
 
 /// Settings of a [`crate::Client`].
 ///
-/// The timeouts of an attempt, of connecting and of keep-alive pings suit a fast network. They grow by themselves when a
-/// call keeps timing out, so a slow network only needs a [`Self::call_timeout`] that is long enough for its messages.
+/// The timeouts of an attempt, of connecting and of keep-alive pings suit a fast network. They back off
+/// automatically when a call keeps timing out, so a slow network only needs a [`Self::call_timeout`] that is
+/// long enough for its messages.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
     /// The cluster's public gRPC address, or the addresses of some nodes (`host:port` or a URL). With

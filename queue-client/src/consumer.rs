@@ -1,5 +1,5 @@
 //! A consumer: receives as many messages as it can process, extends their leases, and acknowledges
-//! or releases them.
+//! or nacks them. The API's name for a nack is *release*.
 //!
 //! ```text
 //!  free slots ──> Receive (long poll) ──> one task per message: your handler ── Ok ───> Ack
@@ -105,15 +105,14 @@ impl Consumer {
     /// Then it finishes the messages in progress and returns. It backs off while no node answers,
     /// while too many messages are leased, and while its credentials are rejected.
     ///
-    /// If a handler fails or panics, its message is released as failed. If a lease is lost, the
+    /// If a handler fails or panics, its message is nacked as failed. If a lease is lost, the
     /// handler continues and can check [`Lease`]. **`Ok` deletes the message even then**, unless
     /// another consumer has it, so a handler that gives up must return an error.
     ///
     /// If the returned future is dropped, so are the handlers, and their messages are redelivered when
     /// their leases expire.
     ///
-    /// Fails with `Refused` if the queue does not exist, or if the key pair may not receive from
-    /// it.
+    /// Errors: `Refused`, if the queue does not exist, or if the key pair may not receive from it.
     pub async fn run<H, W, E>(
         &self,
         handler: H,
@@ -129,20 +128,23 @@ impl Consumer {
         let slots = Arc::new(Semaphore::new(concurrency.clamp(1, Semaphore::MAX_PERMITS)));
         let mut tasks = JoinSet::new();
         let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_CAP);
+
         let result = loop {
             let Some(mut free_slots) = self.acquire_free_slots(&slots, stop.clone()).await else {
                 break Ok(());
             };
+
             let requested_at = Instant::now();
             match self.poll(free_slots.len(), stop.clone()).await {
                 Ok(messages) if is_cancelled(Some(&stop)) => {
-                    self.release_unprocessed(&messages).await;
+                    self.nack_unprocessed(&messages).await;
                     break Ok(());
                 }
                 Ok(messages) => {
                     backoff.reset();
                     for (message, slot) in messages.into_iter().zip(free_slots.drain(..)) {
-                        let (consumer, handler) = (self.clone(), Arc::clone(&handler));
+                        let consumer = self.clone();
+                        let handler = Arc::clone(&handler);
                         tasks.spawn(async move {
                             consumer.process(message, requested_at, handler).await;
                             drop(slot);
@@ -156,8 +158,11 @@ impl Consumer {
                     sleep_or_stop(pause, stop.clone()).await;
                 }
             }
+
+            // Finished tasks stay in the set until they are joined.
             while tasks.try_join_next().is_some() {}
         };
+
         while tasks.join_next().await.is_some() {}
         result
     }
@@ -174,6 +179,7 @@ impl Consumer {
             _ = stop.wait_for(|stopped| *stopped) => return None,
             slot = Arc::clone(slots).acquire_owned() => slot.ok()?,
         };
+
         let mut free_slots = vec![first];
         while free_slots.len() < MAX_RECEIVE_MESSAGES
             && let Ok(slot) = Arc::clone(slots).try_acquire_owned()
@@ -188,24 +194,29 @@ impl Consumer {
         max_messages: usize,
         stop: watch::Receiver<bool>,
     ) -> Result<Vec<Message>, Error> {
-        let (wait, lease) = (self.config.wait.max(MIN_CONSUMER_WAIT), Some(self.config.lease));
-        let receive =
-            Receive { max_messages, wait, lease, cancel: Some(stop), ..Receive::default() };
+        let receive = Receive {
+            max_messages,
+            wait: self.config.wait.max(MIN_CONSUMER_WAIT),
+            lease: Some(self.config.lease),
+            cancel: Some(stop),
+            ..Receive::default()
+        };
         self.client.receive(&self.queue, receive).await
     }
 
-    /// Releases messages that arrived while stopping, without counting a failure.
-    async fn release_unprocessed(&self, messages: &[Message]) {
+    /// Nacks messages that arrived while stopping, without counting a failure.
+    async fn nack_unprocessed(&self, messages: &[Message]) {
         let receipts: Vec<_> = messages.iter().map(|message| &message.receipt).collect();
         if receipts.is_empty() {
             return;
         }
+
         if let Err(error) = self.client.release(&self.queue, &receipts, Release::default()).await {
             tracing::warn!(queue = %self.queue, %error, "release failed; the messages are redelivered when their leases expire");
         }
     }
 
-    /// Runs the handler on one message while extending its lease, and then acknowledges or releases
+    /// Runs the handler on one message while extending its lease, and then acknowledges or nacks
     /// the message. `requested_at` is when the receive call was made. The lease may have started at
     /// any time since.
     async fn process<H, W, E>(&self, message: Message, requested_at: Instant, handler: Arc<H>)
@@ -218,7 +229,9 @@ impl Consumer {
         let receipt = message.receipt.clone();
         let times_failed = message.times_failed;
         let span = self.span(&message);
+
         let (lost_sender, lease) = watch::channel(false);
+
         let mut handler_task = JoinSet::new();
         // In a task of its own, so that a panic ends only the work on this message.
         let handling = async move { handler(Delivery { message, lease: Lease(lease) }).await };
@@ -280,18 +293,22 @@ impl Consumer {
     /// much younger than the lease: it may answer a retry, or this process may have been suspended.
     async fn keep_alive(&self, id: &str, receipt: &str, requested_at: Instant) {
         let lease = self.config.lease;
-        let (mut extend_at, mut expires_at) = (requested_at + lease / 2, Instant::now() + lease);
+        let mut extend_at = requested_at + lease / 2;
+        let mut expires_at = Instant::now() + lease;
         let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_CAP);
+
         loop {
             sleep_until(extend_at).await;
             let now = Instant::now();
             if now >= expires_at {
                 return;
             }
+
             let client = self.client.with_timeout(expires_at - now);
             match client.extend(&self.queue, &[receipt], lease).await {
                 Ok(_) => {
-                    (extend_at, expires_at) = (now + lease / 2, now + lease);
+                    extend_at = now + lease / 2;
+                    expires_at = now + lease;
                     backoff.reset();
                 }
                 Err(error) if error.is_call_refused() => return,

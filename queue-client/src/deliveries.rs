@@ -41,6 +41,8 @@ pub struct Deliveries {
 ///
 /// Invariant: `withheld` is 0 or less than `at_server`. So the server never runs out of credits
 /// while some are withheld.
+///
+/// The arithmetic saturates, because the application chooses the grants and the server the messages.
 #[derive(Debug)]
 struct Credits {
     /// Credits that the server has left.
@@ -67,6 +69,7 @@ impl Credits {
         if self.withheld < self.at_server {
             return 0;
         }
+
         let due = std::mem::take(&mut self.withheld);
         self.at_server = self.at_server.saturating_add(due);
         due
@@ -86,8 +89,8 @@ fn grant_request(credits: u32) -> ConsumeRequest {
 impl Deliveries {
     /// The next messages, or `None` if the server has ended the stream. Cancel-safe.
     ///
-    /// Fails with `NotApplied` if the connection failed or the node is no longer the leader, and
-    /// with `Refused` if too many credits were granted. In both cases, open a new stream.
+    /// Errors: `NotApplied`, if the connection failed or the node is no longer the leader;
+    /// `Refused`, if too many credits were granted. In both cases, open a new stream.
     pub async fn next(&mut self) -> Result<Option<Vec<Message>>, Error> {
         match self.replies.message().await {
             Ok(reply) => {
@@ -109,12 +112,15 @@ impl Deliveries {
     }
 
     /// Allows the server to push `credits` more messages. Grants are sent once the server has used
-    /// half of its credits, so granting single messages is cheap. Fails with `NotApplied` if the
-    /// stream has ended.
+    /// half of its credits, so granting single messages is cheap.
+    ///
+    /// Errors: `NotApplied`, if the stream has ended.
     pub async fn grant(&self, credits: u32) -> Result<(), Error> {
-        let ended = |_| Error::NotApplied { reason: "the stream has ended".to_owned() };
         // Reserved first, so that a caller that gives up here loses no credits.
-        let permit = self.grants.reserve().await.map_err(ended)?;
+        let Ok(permit) = self.grants.reserve().await else {
+            return Err(Error::NotApplied { reason: "the stream has ended".to_owned() });
+        };
+
         let due = self.credits.lock().grant(credits);
         if due > 0 {
             permit.send(grant_request(due));
@@ -137,6 +143,8 @@ impl Deliveries {
 impl Client {
     /// Opens a stream of messages with an initial grant of `credits`. If `lease` is `None`, the
     /// queue's lease time applies.
+    ///
+    /// Errors: `Refused`, if the queue does not exist, or if `credits` is more than 10,000.
     pub async fn consume(
         &self,
         queue: &str,
@@ -178,12 +186,15 @@ async fn open_stream(
     until: Instant,
 ) -> Result<Deliveries, Status> {
     let (grants, requests) = mpsc::channel(MAX_GRANTS_WAITING);
-    let closed = |_| outcome::not_applied("the stream ended before it began", Hint::default());
-    grants.try_send(request.clone()).map_err(closed)?;
+    if grants.try_send(request.clone()).is_err() {
+        return Err(outcome::not_applied("the stream ended before it began", Hint::default()));
+    }
+
     // Without a deadline: the stream lasts as long as it is read.
     let mut client = node.stream_client();
     let replies =
         reply_before(client.consume(new_request(ReceiverStream::new(requests))), until).await?;
+
     let credits = Mutex::new(Credits { at_server: request.credits, withheld: 0 });
     Ok(Deliveries {
         grants,

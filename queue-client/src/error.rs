@@ -4,6 +4,14 @@ use tercet_proto::outcome::{NAME_UNKNOWN, PERMISSION_DENIED, SESSION_REFUSALS};
 use tercet_proto::queue::v1::RequestId;
 
 /// Why a call failed.
+///
+/// A method's documentation names its typical refusals. Besides those, every call to the cluster can
+/// fail with:
+///
+/// - `Refused`, if the key pair is invalid or lacks the permission.
+/// - `NotApplied`, if the cluster had no leader, was overloaded or could not be reached until the
+///   call timeout.
+/// - `Unknown`, if the call changes something and its reply was lost.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The cluster rejected the call permanently. Nothing changed, and a repeat would be rejected

@@ -46,6 +46,9 @@ impl Client {
     /// Returns half messages that were neither committed nor rolled back in time, so that the
     /// producer can decide them. The result is empty if none became due during the wait. Each
     /// message is returned once per check interval.
+    ///
+    /// Errors: `Refused`, if the queue does not exist or is not transactional, or if `max_messages`
+    /// is out of range.
     pub async fn take_transaction_checks(
         &self,
         queue: &str,
@@ -60,53 +63,66 @@ impl Client {
             max_messages,
             wait_ms,
         };
+
         let until = Instant::now() + wait;
-        Ok(self.poll(call, queue, (until, None), |reply| reply.messages.is_empty()).await?.messages)
+        let reply = self.poll(call, queue, until, None, |reply| reply.messages.is_empty()).await?;
+        Ok(reply.messages)
     }
 
     /// A page of matching messages. `request.after`: the cursor of the previous page, empty for the
     /// first.
+    ///
+    /// Errors: `Refused`, if the queue does not exist, or if the filter, the cursor or the limit is
+    /// invalid.
     pub async fn search(&self, request: SearchRequest) -> Result<SearchReply, Error> {
         let queue = request.queue.clone();
         self.run(request, CallTarget::Queue(&queue)).await
     }
 
     /// The location and the history of a message.
+    ///
+    /// Errors: `Refused`, if the queue does not exist.
     pub async fn explain(&self, queue: &str, id: u64) -> Result<ExplainReply, Error> {
         self.run(ExplainRequest { queue: queue.to_owned(), id }, CallTarget::Queue(queue)).await
     }
 
     /// The queue that has a message, or else has traced it, among those that the key pair may manage.
+    ///
+    /// Errors: only those that every call has; see [`Error`]. A message that is not found is
+    /// `None`.
     pub async fn find_message(&self, id: u64) -> Result<Option<String>, Error> {
         let reply = self.run(FindMessageRequest { id, scope: None }, CallTarget::Anywhere).await?;
-        Ok(Some(reply.queue).filter(|queue| !queue.is_empty()))
+        Ok(if reply.queue.is_empty() { None } else { Some(reply.queue) })
     }
 
     /// The messages that consumers have received since the previous call. `after`: the cursor of its
     /// reply, empty for the first.
+    ///
+    /// Errors: `Refused`, if the queue does not exist, or if the cursor is invalid.
     pub async fn tail(&self, queue: &str, after: Bytes) -> Result<TailReply, Error> {
         self.run(TailRequest { queue: queue.to_owned(), after }, CallTarget::Queue(queue)).await
     }
 
     /// Why the messages of a queue wait, its consumers and tenants, and its last 24 hours.
+    ///
+    /// Errors: `Refused`, if the queue does not exist.
     pub async fn inspect_queue(&self, queue: &str) -> Result<InspectQueueReply, Error> {
-        self.run(
-            InspectQueueRequest { queue: queue.to_owned(), measure_bytes: false },
-            CallTarget::Queue(queue),
-        )
-        .await
+        let call = InspectQueueRequest { queue: queue.to_owned(), measure_bytes: false };
+        self.run(call, CallTarget::Queue(queue)).await
     }
 
     /// As [`Self::inspect_queue`], with the bytes that its messages take. This can take a second.
+    ///
+    /// Errors: as for [`Self::inspect_queue`].
     pub async fn measure_queue(&self, queue: &str) -> Result<InspectQueueReply, Error> {
-        self.run(
-            InspectQueueRequest { queue: queue.to_owned(), measure_bytes: true },
-            CallTarget::Queue(queue),
-        )
-        .await
+        let call = InspectQueueRequest { queue: queue.to_owned(), measure_bytes: true };
+        self.run(call, CallTarget::Queue(queue)).await
     }
 
     /// Deletes, retries or moves up to 128 messages by their ids. One result for each, in order.
+    ///
+    /// Errors: `Refused`, if the queue or the target of a move does not exist, or if the request is
+    /// invalid. Without `allow_all_refused`, also if no message was changed.
     pub async fn change_messages(
         &self,
         request: ChangeMessagesRequest,
@@ -116,6 +132,8 @@ impl Client {
     }
 
     /// A page of the events of a traced queue.
+    ///
+    /// Errors: `Refused`, if the queue does not exist, or if the cursor or the limit is invalid.
     pub async fn list_events(&self, request: ListEventsRequest) -> Result<ListEventsReply, Error> {
         let queue = request.queue.clone();
         self.run(request, CallTarget::Queue(&queue)).await
@@ -123,12 +141,17 @@ impl Client {
 
     /// Makes acknowledged messages visible again if they entered the queue at or after `to_ms`
     /// (Unix time in milliseconds). Returns their number.
+    ///
+    /// Errors: `Refused`, if the queue does not exist, or does not keep acknowledged messages
+    /// (`rewind_s`).
     pub async fn rewind(&self, queue: &str, to_ms: u64) -> Result<u64, Error> {
         let call = RewindRequest { request: None, queue: queue.to_owned(), to_ms };
         Ok(self.run(call, CallTarget::Queue(queue)).await?.messages)
     }
 
     /// Names of the queues that send their dead letters to `queue`.
+    ///
+    /// Errors: `Refused`, if the queue does not exist.
     pub async fn dead_letter_sources(&self, queue: &str) -> Result<Vec<String>, Error> {
         let mut request = ListDeadLetterSourcesRequest {
             scope: None,
@@ -136,6 +159,7 @@ impl Client {
             after: String::new(),
             limit: SOURCES_PER_PAGE,
         };
+
         let mut sources = Vec::new();
         loop {
             let reply = self.run(request.clone(), CallTarget::Queue(queue)).await?;
@@ -148,18 +172,25 @@ impl Client {
     }
 
     /// Starts moving messages out of a queue. The redrive runs in the background.
+    ///
+    /// Errors: `Refused`, if the queue or the target does not exist, if they are the same, if the
+    /// rate or the filter is invalid, or while the queue has a redrive or a migration.
     pub async fn start_redrive(&self, request: StartRedriveRequest) -> Result<(), Error> {
         let queue = request.queue.clone();
         self.run(request, CallTarget::Queue(&queue)).await.map(drop)
     }
 
     /// Stops a redrive. Moved messages stay where they are.
+    ///
+    /// Errors: `Refused`, if the queue does not exist, or has no redrive.
     pub async fn stop_redrive(&self, queue: &str) -> Result<(), Error> {
         let call = StopRedriveRequest { queue: queue.to_owned(), ..StopRedriveRequest::default() };
         self.run(call, CallTarget::Queue(queue)).await.map(drop)
     }
 
     /// The state of the last redrive of a queue.
+    ///
+    /// Errors: `Refused`, if the queue does not exist.
     pub async fn get_redrive(&self, queue: &str) -> Result<GetRedriveReply, Error> {
         self.run(GetRedriveRequest { queue: queue.to_owned() }, CallTarget::Queue(queue)).await
     }

@@ -46,7 +46,7 @@ pub const BACKOFF_FIRST: Duration = Duration::from_millis(10);
 /// Longest pause between tries.
 pub const BACKOFF_CAP: Duration = Duration::from_secs(2);
 
-/// The steps in which the timeouts of a call grow while its attempts time out, as multiples of the configured ones.
+/// How the timeouts of a call back off while its attempts time out, as multiples of the configured ones.
 pub(crate) const TIMEOUT_FACTORS: [u32; 4] = [1, 4, 16, 64];
 /// After a call has needed longer timeouts, its node keeps them for this time.
 pub(crate) const SLOW_NETWORK_DURATION: Duration = Duration::from_secs(60);

@@ -54,10 +54,12 @@ impl MultiplexedStream {
                 "the call is too large",
             ));
         }
+
         let Some((correlation, reply_receiver)) = self.pending.register() else {
             return Err(outcome::not_applied("the stream has ended", Hint::default()));
         };
         let _registration = Registration { pending: &self.pending, correlation };
+
         // A send needs no trace context here, because each message has it in its headers.
         let traceparent = if matches!(call, Call::Send(_)) { None } else { traces::traceparent() };
         let traceparent = traceparent.unwrap_or_default();
@@ -75,6 +77,7 @@ impl MultiplexedStream {
                 ));
             }
         }
+
         match timeout_at(until, reply_receiver).await {
             Ok(Ok(Ok(Reply::Failure(failure)))) => {
                 Err(self.on_failure(outcome::status_of(&failure)))
@@ -85,8 +88,9 @@ impl MultiplexedStream {
         }
     }
 
-    /// A stream outlives the credentials with which it was opened, and their file may have newer ones by now.
-    /// So the call is repeated on a new stream. Without newer ones, the node refuses to open that.
+    /// Makes an authentication failure retryable, on a new stream. A stream can outlive the credentials with
+    /// which it was opened, and their file may have newer ones by now. If not, the node refuses to open the
+    /// new stream.
     fn on_failure(&self, status: Status) -> Status {
         if status.code() != Code::Unauthenticated {
             return status;
@@ -102,14 +106,14 @@ fn is_too_large(call: &Call) -> bool {
     /// An upper bound for the protobuf fields of one message, not counting its headers and
     /// attributes. It is large enough to also cover the request's own fields.
     const FIELDS_PER_MESSAGE: usize = 32;
-    let max_fields: usize = if let Call::Send(send) = call {
-        let fields = send
+
+    let max_fields: usize = match call {
+        Call::Send(send) => send
             .messages
             .iter()
-            .map(|message| FIELDS_PER_MESSAGE + message.headers.len() + message.attributes.len());
-        fields.sum()
-    } else {
-        0
+            .map(|message| FIELDS_PER_MESSAGE + message.headers.len() + message.attributes.len())
+            .sum(),
+        _ => 0,
     };
     max_fields > MAX_FIELDS || call.encoded_len() > MAX_CALL_BYTES
 }
@@ -134,6 +138,7 @@ impl PendingCalls {
         if calls.is_broken {
             return None;
         }
+
         calls.last_correlation += 1;
         let correlation = calls.last_correlation;
         let (sender, receiver) = oneshot::channel();

@@ -107,17 +107,24 @@ impl Node {
 
     /// Makes a call on the stream, which is opened if necessary.
     pub(crate) async fn exchange(&self, call: Call, until: Instant) -> Result<Reply, Status> {
-        let stream = timeout_at(until, self.get_or_open_stream()).await.unwrap_or_else(|_| {
-            Err(outcome::not_applied("timed out while opening the stream", Hint::default()))
-        })?;
+        let Ok(stream) = timeout_at(until, self.get_or_open_stream()).await else {
+            return Err(outcome::not_applied(
+                "timed out while opening the stream",
+                Hint::default(),
+            ));
+        };
+        let stream = stream?;
         stream.call(call, until).await
     }
 
     async fn get_or_open_stream(&self) -> Result<Arc<MultiplexedStream>, Status> {
         let mut slot = self.stream.lock().await;
-        if let Some(stream) = slot.as_ref().filter(|stream| !stream.is_broken()) {
+        if let Some(stream) = &*slot
+            && !stream.is_broken()
+        {
             return Ok(Arc::clone(stream));
         }
+
         // If opening fails, the call has not been sent, so `Unknown` becomes `NotApplied`.
         let stream = MultiplexedStream::open(self.stream_client()).await.map_err(|status| {
             match outcome::outcome_of(&status) {
@@ -131,7 +138,7 @@ impl Node {
     }
 }
 
-/// A request for which a follower names the leader, which saves a hop for the later ones.
+/// A request that asks a follower to redirect to the leader instead of forwarding. That saves later calls a hop.
 pub(crate) fn new_request<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(FOLLOWS_REDIRECTS, MetadataValue::from_static("yes"));
@@ -143,6 +150,8 @@ pub(crate) async fn reply_before<T>(
     call: impl Future<Output = Result<T, Status>>,
     until: Instant,
 ) -> Result<T, Status> {
-    let timed_out = |_| Err(outcome::unknown("no answer in time", Hint::default()));
-    timeout_at(until, call).await.unwrap_or_else(timed_out)
+    match timeout_at(until, call).await {
+        Ok(result) => result,
+        Err(_) => Err(outcome::unknown("no answer in time", Hint::default())),
+    }
 }

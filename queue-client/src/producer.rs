@@ -65,8 +65,15 @@ impl SendResult {
 struct PendingMessage {
     message: NewMessage,
     reply: oneshot::Sender<Result<Sent, Error>>,
-    /// The body's space in the buffer, released when the reply arrives.
+    /// The body's space in the buffer, which is freed when the reply arrives.
     buffer_space: OwnedSemaphorePermit,
+}
+
+impl PendingMessage {
+    /// Messages with the same message group id must be stored in the order of their submission.
+    fn is_ordered(&self) -> bool {
+        !self.message.group.is_empty()
+    }
 }
 
 /// Sends to one queue. Clones share batches. Submitted messages are sent even after the last clone
@@ -85,11 +92,10 @@ impl Producer {
         let (pending, messages) = mpsc::channel(MAX_PRODUCER_MESSAGES);
         let send_slots = Arc::new(Semaphore::new(config.max_sends.max(1)));
         let queue: Arc<str> = Arc::from(queue);
-        tokio::spawn(send_batches(
-            BatchSender { client: client.clone(), queue: Arc::clone(&queue) },
-            messages,
-            send_slots,
-        ));
+
+        let sender = BatchSender { client: client.clone(), queue: Arc::clone(&queue) };
+        tokio::spawn(send_batches(sender, messages, send_slots));
+
         Self { queue, pending, buffer_space: Arc::new(Semaphore::new(MAX_PRODUCER_BYTES as usize)) }
     }
 
@@ -108,12 +114,14 @@ impl Producer {
     /// if the producer has ended.
     pub async fn submit(&self, mut message: NewMessage) -> Result<SendResult, Error> {
         traces::inject(&mut message.headers);
+
         // A body larger than the buffer takes all of it, and is then refused by the queue.
         let bytes = u32::try_from(message.body.len()).unwrap_or(u32::MAX).min(MAX_PRODUCER_BYTES);
         let buffer_space = Arc::clone(&self.buffer_space)
             .acquire_many_owned(bytes)
             .await
             .map_err(|_| producer_ended())?;
+
         let (reply, result) = oneshot::channel();
         self.pending
             .send(PendingMessage { message, reply, buffer_space })
@@ -137,7 +145,7 @@ fn unknown_without_id(reason: &str) -> Error {
 }
 
 /// Sends batches until the last producer is dropped and the buffer is empty. Each call in flight
-/// holds one permit of `send_slots`.
+/// takes one permit of `send_slots`.
 async fn send_batches(
     sender: BatchSender,
     mut messages: mpsc::Receiver<PendingMessage>,
@@ -146,8 +154,7 @@ async fn send_batches(
     let ordered_send_slot = Arc::new(Semaphore::new(1));
     // A message that did not fit into the previous batch, and so starts the next one.
     let mut carried_over = None;
-    // Messages with the same message group id must be stored in the order of their submission.
-    let is_ordered = |pending: &PendingMessage| !pending.message.group.is_empty();
+
     loop {
         let first = match carried_over.take() {
             Some(first) => first,
@@ -156,6 +163,7 @@ async fn send_batches(
                 None => return,
             },
         };
+
         // Acquired before the batch is filled, so that messages that arrive meanwhile join it.
         let Ok(permit) = Arc::clone(&send_slots).acquire_owned().await else { return };
         // tokio runs the most recently woken task first. One reply wakes many senders. Without
@@ -163,24 +171,27 @@ async fn send_batches(
         // second yield is for senders that other replies wake meanwhile.
         tokio::task::yield_now().await;
         tokio::task::yield_now().await;
+
         // Only one call with message groups is in flight at a time. Otherwise a later call could
         // overtake one that is being retried, and reorder the messages of a group.
-        let ordered_permit = if is_ordered(&first) {
+        let ordered_permit = if first.is_ordered() {
             Arc::clone(&ordered_send_slot).acquire_owned().await.ok()
         } else {
             None
         };
+
         let mut bytes = first.message.body.len();
         let mut batch = vec![first];
         while batch.len() < MAX_SEND_MESSAGES {
             let Ok(next) = messages.try_recv() else { break };
             bytes += next.message.body.len();
-            if bytes > SOFT_MAX_BATCH_BYTES || (ordered_permit.is_none() && is_ordered(&next)) {
+            if bytes > SOFT_MAX_BATCH_BYTES || (ordered_permit.is_none() && next.is_ordered()) {
                 carried_over = Some(next);
                 break;
             }
             batch.push(next);
         }
+
         let sender = sender.clone();
         tokio::spawn(async move {
             sender.send(batch).await;
@@ -217,22 +228,27 @@ impl BatchSender {
 
 /// Completes the `SendResult` of each message in the batch.
 fn complete_batch(batch: Vec<PendingMessage>, result: &Result<SendReply, Error>) {
-    let durability = result.as_ref().ok().and_then(|reply| reply.durability).unwrap_or_default();
     let is_batched = batch.len() > 1;
+
     for (index, pending) in batch.into_iter().enumerate() {
         let sent = match result {
-            Ok(reply) => reply
-                .ids
-                .get(index)
-                .zip(reply.message_ids.get(index))
-                .map(|(id, uuid)| Sent { id: *id, message_id: uuid.clone(), durability })
-                .ok_or_else(ended_without_reply),
+            Ok(reply) => sent_message(reply, index).ok_or_else(ended_without_reply),
             Err(Error::Unknown { reason, .. }) if is_batched => Err(unknown_without_id(reason)),
             Err(error) => Err(error.clone()),
         };
+
         // The buffer space is freed first, so that the caller can use it as soon as it has the
         // result. Sending fails if the caller has dropped its `SendResult`.
         drop(pending.buffer_space);
         let _ = pending.reply.send(sent);
     }
+}
+
+/// The result for the message at `index` of a batch, or `None` if the reply is too short.
+fn sent_message(reply: &SendReply, index: usize) -> Option<Sent> {
+    Some(Sent {
+        id: *reply.ids.get(index)?,
+        message_id: reply.message_ids.get(index)?.clone(),
+        durability: reply.durability.unwrap_or_default(),
+    })
 }

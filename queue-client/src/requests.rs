@@ -6,7 +6,7 @@
 //! | none | unary call | get, list, search |
 //! | `Poll` | unary call | receive, transaction checks |
 //! | `Shared` | unary call | changes of queues, publish, confirm |
-//! | `Shared` | multiplexed stream | send, ack, extend, release |
+//! | `Shared` | multiplexed stream | send, ack, extend, release (nack) |
 //!
 //! A long poll does not use the multiplexed stream, because cancelling it must end the wait at the
 //! node. Only a gRPC call of its own can be cancelled.

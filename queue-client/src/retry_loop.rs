@@ -34,9 +34,10 @@ use crate::session::{Permit, Session, SessionKind};
 use crate::state::{ClientState, NameKind};
 use crate::timeouts::{Deadlines, TimeoutLevel};
 
-/// A reply may take this many times as long as the one before it.
+/// A retry is expected to take at most this many times as long as the attempt before it.
 const REPLY_TIME_FACTOR: u32 = 4;
-/// A slower attempt has waited for something, such as an election, that the next one need not wait for.
+/// The cap on that estimate. A slower attempt has waited for something, such as an election, that the next one
+/// need not wait for.
 const MAX_REPLY_TIME: Duration = Duration::from_millis(500);
 
 /// What the retry loop needs of a call. It does not see the types of the request and the reply, so
@@ -75,9 +76,9 @@ pub(crate) enum CallTarget<'a> {
     Anywhere,
     /// The leader of a shard.
     Shard(u32),
-    /// The leader of the shard that holds a queue.
+    /// The leader of the shard that stores a queue.
     Queue(&'a str),
-    /// The leader of the shard that holds a topic.
+    /// The leader of the shard that stores a topic.
     Topic(&'a str),
 }
 
@@ -124,8 +125,8 @@ struct RetryLoop<'a> {
     permit: Option<Permit>,
     /// Whether an earlier attempt may have been applied.
     in_doubt: bool,
-    /// The last error of each node, by its address. The one node that runs knows more than those
-    /// that are down, so an error names them all.
+    /// The last error of each node, by its address. The final error lists them all, because the most useful one
+    /// may come from any node, such as the only one that is still up.
     failures: BTreeMap<String, String>,
     backoff: Backoff,
     timeout_level: TimeoutLevel,
@@ -144,10 +145,11 @@ impl<'a> RetryLoop<'a> {
         options: CallOptions,
     ) -> Self {
         // A call that needs no request id is repeated without one.
-        let request = options.repeated_id.filter(|_| call.session().is_some());
+        let request = if call.session().is_some() { options.repeated_id } else { None };
         if let Some(request) = request {
             call.set_request_id(request);
         }
+
         Self {
             state,
             call,
@@ -185,6 +187,7 @@ impl<'a> RetryLoop<'a> {
                 self.in_doubt = true;
                 continue;
             };
+
             let status = match result {
                 Ok(()) => {
                     timeouts.record_success(self.reply_time(began), &self.state.config);
@@ -215,10 +218,12 @@ impl<'a> RetryLoop<'a> {
                 break;
             }
         }
+
         Err(self.give_up_error())
     }
 
-    /// The first timeout of a call is blamed on the node, and each further one on the network.
+    /// Raises the timeouts after an attempt has timed out. The first timeout of a call is blamed on the node, and
+    /// each further one on a slow network.
     fn back_off_timeouts(&mut self, node: &Node, status: &Status) {
         if !self.has_timed_out {
             self.has_timed_out = true;
@@ -236,7 +241,7 @@ impl<'a> RetryLoop<'a> {
         }
     }
 
-    /// The duration of the attempt that `began` then, without the wait of a long poll.
+    /// The duration of the attempt that started at `began`, without the wait of a long poll.
     fn reply_time(&self, began: Instant) -> Duration {
         began.max(self.options.wait_until).elapsed()
     }
@@ -251,7 +256,9 @@ impl<'a> RetryLoop<'a> {
     /// The shard to call, or `None` if any node can answer. Fails if the queue or topic cannot be
     /// located, or if the call repeats one that had no request id.
     async fn find_shard(&mut self) -> Result<Option<u32>, Error> {
-        if let Some(request) = self.request_id.filter(|_| self.in_doubt) {
+        if self.in_doubt
+            && let Some(request) = self.request_id
+        {
             if request.session == 0 {
                 // Without a request id, a node would apply the repeat as a new call.
                 let reason = "the call had no request id, so its outcome cannot be looked up";
@@ -260,8 +267,12 @@ impl<'a> RetryLoop<'a> {
             // Only this shard has stored the outcome, even if the queue has migrated since.
             return Ok(Some(request.shard));
         }
-        let Some((kind, name)) = self.target.name() else {
-            return Ok(if let CallTarget::Shard(shard) = self.target { Some(shard) } else { None });
+
+        let (kind, name) = match self.target {
+            CallTarget::Anywhere => return Ok(None),
+            CallTarget::Shard(shard) => return Ok(Some(shard)),
+            CallTarget::Queue(name) => (NameKind::Queue, name),
+            CallTarget::Topic(name) => (NameKind::Topic, name),
         };
         self.state.shard_of(kind, name, self.options.deadline).await.map(Some)
     }
@@ -272,6 +283,7 @@ impl<'a> RetryLoop<'a> {
         if self.request_id.is_some_and(|request| request.shard == shard) {
             return Ok(());
         }
+
         let permit = self.state.acquire_permit(shard, kind, self.options.deadline).await?;
         self.call.set_request_id(permit.request());
         self.request_id = Some(permit.request());
@@ -289,16 +301,17 @@ impl<'a> RetryLoop<'a> {
     /// Sleeps for `pause`. If no leader is known and the hint has no retry-after time, it wakes as
     /// soon as a leader is found.
     async fn sleep(&self, shard: Option<u32>, hint: &Hint, pause: Duration) {
+        if pause.is_zero() {
+            return;
+        }
+
         let cluster = &self.state.cluster;
-        let leader_found = async {
-            match shard.filter(|shard| hint.retry_after.is_none() && !cluster.has_leader(*shard)) {
-                Some(shard) => cluster.wait_for_leader(shard).await,
-                None => std::future::pending().await,
+        match shard {
+            Some(shard) if hint.retry_after.is_none() && !cluster.has_leader(shard) => {
+                // The timeout is the normal end of the pause.
+                let _ = timeout(pause, cluster.wait_for_leader(shard)).await;
             }
-        };
-        if !pause.is_zero() {
-            // The timeout is the normal end of the pause.
-            let _ = timeout(pause, leader_found).await;
+            _ => tokio::time::sleep(pause).await,
         }
     }
 
@@ -321,13 +334,15 @@ impl<'a> RetryLoop<'a> {
             // A dropped sender cancels too.
             _ = cancel.wait_for(|cancelled| *cancelled) => None,
         };
+
         if result.is_none() {
-            let (now, options) = (Instant::now(), &mut self.options);
             // Allow one more attempt timeout to fetch messages that were already leased. If that
             // fails, they are redelivered when their leases expire.
-            let until = now + self.state.config.attempt_timeout;
-            (options.cancel, options.wait_until, options.deadline) =
-                (None, now, options.deadline.min(until));
+            let now = Instant::now();
+            self.options.cancel = None;
+            self.options.wait_until = now;
+            self.options.deadline =
+                self.options.deadline.min(now + self.state.config.attempt_timeout);
         }
         result
     }
@@ -341,11 +356,14 @@ impl<'a> RetryLoop<'a> {
         status: &Status,
     ) -> Result<Hint, Error> {
         self.failures.insert(node.address().to_owned(), status.message().to_owned());
-        let mut hint = match outcome_of(status) {
+
+        let hint = match outcome_of(status) {
             Outcome::Refused { number: QUEUE_MIGRATED } if self.target.name().is_some() => {
                 // The old shard confirms that no attempt under this id was applied. The call gets a
                 // new id in the new shard.
-                (self.in_doubt, self.request_id, self.permit) = (false, None, None);
+                self.in_doubt = false;
+                self.request_id = None;
+                self.permit = None;
                 if let Some((kind, name)) = self.target.name() {
                     self.state.invalidate_route(kind, name);
                 }
@@ -382,13 +400,21 @@ impl<'a> RetryLoop<'a> {
                 hint
             }
         };
+
+        Ok(self.update_routing(shard, node, hint))
+    }
+
+    /// Updates the cached routes and leaders after a failure that can be retried. Returns the hint for the next
+    /// attempt.
+    fn update_routing(&mut self, shard: Option<u32>, node: &Arc<Node>, mut hint: Hint) -> Hint {
         if hint == Hint::default() && Instant::now() < self.options.deadline {
             // A failure without hints probably comes from the connection, so the node is skipped
             // for a while.
             self.state.cluster.suspect(node);
         }
 
-        // A call that belongs to a queue's shard cannot have been applied with an id of the directory.
+        // If the directory redirects a call to a queue's shard, then the directory never applies such a call. So
+        // no earlier attempt with its request id can have been applied.
         let is_redirected = hint.shard.is_some() && hint.shard != shard;
         if is_redirected && shard == Some(DIRECTORY_SHARD) && self.options.repeated_id.is_none() {
             self.in_doubt = false;
@@ -404,7 +430,7 @@ impl<'a> RetryLoop<'a> {
             // The redirect leads to a node that has just failed. Wait for the election.
             hint.retry_after = Some(BACKOFF_FIRST);
         }
-        Ok(hint)
+        hint
     }
 
     /// Handles a redirect to another shard. A queue or topic is located again; other calls go to
@@ -420,10 +446,12 @@ impl<'a> RetryLoop<'a> {
     /// Counts a failed attempt and returns the pause before the next one. Unless the hint sets a
     /// time, there is no pause until every node has been tried.
     fn next_pause(&mut self, hint: &Hint) -> Duration {
+        // It stays at 0 for as long as the hints set the pauses.
         self.tries_left = self.tries_left.saturating_sub(1);
         if let Some(pause) = hint.retry_after {
             return pause;
         }
+
         if self.tries_left > 0 {
             return Duration::ZERO;
         }
@@ -431,8 +459,9 @@ impl<'a> RetryLoop<'a> {
         self.backoff.pause(rand::random())
     }
 
-    /// The time that must be left for another attempt after the one that `began` then. A write that
-    /// the deadline cuts off has an unknown outcome, although all attempts before it were turned down.
+    /// The time that must be left before the deadline to make another attempt, judging by the one that started at
+    /// `began`. If the deadline interrupted a write, its outcome would become unknown, although all earlier
+    /// attempts were definitely not applied.
     fn time_for_reply(&self, began: Instant, hint: &Hint) -> Duration {
         if self.in_doubt || !self.call.is_write() || hint.leader.is_some() {
             return Duration::ZERO;
@@ -443,10 +472,14 @@ impl<'a> RetryLoop<'a> {
 
     /// The error of a call that is not tried again.
     fn give_up_error(&self) -> Error {
-        let failures = self.failures.iter().map(|(address, error)| format!("{address}: {error}"));
-        let reason = failures.reduce(|first, second| format!("{first}; {second}"));
-        let reason =
-            reason.unwrap_or_else(|| "the deadline passed before the first attempt".into());
+        let failures: Vec<String> =
+            self.failures.iter().map(|(address, error)| format!("{address}: {error}")).collect();
+        let reason = if failures.is_empty() {
+            "the deadline passed before the first attempt".to_owned()
+        } else {
+            failures.join("; ")
+        };
+
         if self.in_doubt {
             Error::Unknown { request: self.request_id.unwrap_or_default(), reason }
         } else {
@@ -486,6 +519,7 @@ impl ClientState {
         if let Some(shard) = self.route(kind, name) {
             return Ok(shard);
         }
+
         let shard = self.locate(kind, name, deadline).await?;
         self.cache_route(kind, name, shard);
         Ok(shard)
@@ -505,6 +539,7 @@ impl ClientState {
                 (Some(session), _) => session,
                 (None, SessionKind::Poll) => self.open_session(shard, deadline).await?,
                 (None, SessionKind::Shared) => {
+                    // Another call may have opened the session while this one waited for the lock.
                     let _opening = sessions.opening.lock().await;
                     match sessions.take(kind) {
                         Some(session) => session,
@@ -518,6 +553,7 @@ impl ClientState {
             };
             Ok(sessions.permit(kind, session).await)
         };
+
         timeout_at(deadline, acquiring).await.unwrap_or_else(|_| {
             Err(Error::NotApplied { reason: "no request id was free in time".to_owned() })
         })

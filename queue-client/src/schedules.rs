@@ -12,12 +12,17 @@ use crate::retry_loop::CallTarget;
 impl Client {
     /// Creates a schedule, or replaces the one with its name. Returns its next due time, in
     /// milliseconds since the Unix epoch.
+    ///
+    /// Errors: `Refused`, if the queue does not exist, or if the name, the cron expression, the
+    /// time zone or the message is invalid.
     pub async fn put_schedule(&self, queue: &str, schedule: Schedule) -> Result<u64, Error> {
         let request = PutScheduleRequest { queue: queue.to_owned(), schedule: Some(schedule) };
         Ok(self.run(request, CallTarget::Queue(queue)).await?.next_ms)
     }
 
     /// The schedules of a queue, by name.
+    ///
+    /// Errors: `Refused`, if the queue does not exist.
     pub async fn list_schedules(&self, queue: &str) -> Result<Vec<ScheduleStatus>, Error> {
         let mut schedules = Vec::new();
         let mut after = String::new();
@@ -33,6 +38,8 @@ impl Client {
     }
 
     /// Pauses a schedule, or resumes it. The due times during a pause are skipped.
+    ///
+    /// Errors: `Refused`, if the queue or the schedule does not exist.
     pub async fn set_schedule_paused(
         &self,
         queue: &str,
@@ -45,6 +52,9 @@ impl Client {
     }
 
     /// Sends the message of a schedule now, once. Its due times stay.
+    ///
+    /// Errors: `Refused`, if the queue or the schedule does not exist, or if the queue refuses the
+    /// message as in [`Self::send`].
     pub async fn run_schedule(&self, queue: &str, name: &str) -> Result<RunScheduleReply, Error> {
         let request = RunScheduleRequest {
             queue: queue.to_owned(),
@@ -55,6 +65,8 @@ impl Client {
     }
 
     /// Deletes a schedule. Messages that it has sent stay.
+    ///
+    /// Errors: `Refused`, if the queue or the schedule does not exist.
     pub async fn delete_schedule(&self, queue: &str, name: &str) -> Result<(), Error> {
         let request = DeleteScheduleRequest { queue: queue.to_owned(), name: name.to_owned() };
         self.run(request, CallTarget::Queue(queue)).await.map(drop)

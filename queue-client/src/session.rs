@@ -51,7 +51,7 @@ impl Session {
             {
                 let mut window = self.window.lock();
                 if let Some(sequence) = window.acquire() {
-                    if window.has_room() {
+                    if !window.is_full() {
                         self.sequence_freed.notify_one();
                     }
                     return sequence;
@@ -61,10 +61,10 @@ impl Session {
         }
     }
 
-    fn release(&self, sequence: u64) {
+    fn free_sequence(&self, sequence: u64) {
         let mut window = self.window.lock();
-        window.release(sequence);
-        if window.has_room() {
+        window.free(sequence);
+        if !window.is_full() {
             self.sequence_freed.notify_one();
         }
     }
@@ -82,8 +82,12 @@ pub(crate) struct Permit {
 
 impl Permit {
     pub(crate) fn request(&self) -> RequestId {
-        let (session, shard) = (self.session.id, self.session.shard);
-        RequestId { session, sequence: self.sequence, shard, ..RequestId::default() }
+        RequestId {
+            session: self.session.id,
+            sequence: self.sequence,
+            shard: self.session.shard,
+            ..RequestId::default()
+        }
     }
 
     /// Discards the session, after the shard has evicted it on the server.
@@ -94,6 +98,7 @@ impl Permit {
             // idle poll sessions.
             self.shard_sessions.idle_polls.lock().clear();
         }
+
         let mut shared = self.shard_sessions.shared.lock();
         if shared.as_ref().is_some_and(|session| Arc::ptr_eq(session, &self.session)) {
             *shared = None;
@@ -103,7 +108,8 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.session.release(self.sequence);
+        self.session.free_sequence(self.sequence);
+
         if self.is_poll {
             let mut idle = self.shard_sessions.idle_polls.lock();
             if idle.len() < MAX_IDLE_POLL_SESSIONS {
@@ -137,7 +143,7 @@ impl ShardSessions {
         *self.shared.lock() = Some(Arc::clone(session));
     }
 
-    /// Takes a sequence number of `session`; waits for room in its window.
+    /// Takes a sequence number of `session`; waits while its window is full.
     pub(crate) async fn permit(
         self: &Arc<Self>,
         kind: SessionKind,

@@ -31,6 +31,9 @@ pub struct SubscriptionChange {
 
 impl Client {
     /// Creates a topic. Absent attributes get their defaults.
+    ///
+    /// Errors: `Refused`, if the name is invalid or taken, if an attribute is out of range, or if a
+    /// limit on the number of topics is reached.
     pub async fn create_topic(
         &self,
         topic: &str,
@@ -48,22 +51,33 @@ impl Client {
     }
 
     /// Lists topics with `search` in their name, in order.
+    ///
+    /// Errors: `Refused`, if `limit` is too large.
     pub async fn list_topics(
         &self,
         search: &str,
         after: &str,
         limit: u32,
     ) -> Result<ListTopicsReply, Error> {
-        let (search, after) = (search.to_owned(), after.to_owned());
-        self.run(ListTopicsRequest { search, after, limit, scope: None }, DIRECTORY).await
+        let call = ListTopicsRequest {
+            search: search.to_owned(),
+            after: after.to_owned(),
+            limit,
+            scope: None,
+        };
+        self.run(call, DIRECTORY).await
     }
 
     /// The attributes of a topic.
+    ///
+    /// Errors: `Refused`, if the topic does not exist.
     pub async fn get_topic(&self, topic: &str) -> Result<GetTopicReply, Error> {
         self.run(GetTopicRequest { topic: topic.to_owned() }, CallTarget::Topic(topic)).await
     }
 
     /// Changes the given attributes.
+    ///
+    /// Errors: `Refused`, if the topic does not exist, or if an attribute is out of range.
     pub async fn set_topic_attributes(
         &self,
         topic: &str,
@@ -73,6 +87,8 @@ impl Client {
     }
 
     /// As [`Self::set_topic_attributes`], and removes these keys from the metadata.
+    ///
+    /// Errors: as for [`Self::set_topic_attributes`].
     pub async fn update_topic(
         &self,
         topic: &str,
@@ -88,26 +104,38 @@ impl Client {
         self.run(call, CallTarget::Topic(topic)).await.map(drop)
     }
 
-    /// Deletes a topic. The call is refused while the topic has subscriptions.
+    /// Deletes a topic.
+    ///
+    /// Errors: `Refused`, if the topic does not exist, or still has subscriptions.
     pub async fn delete_topic(&self, topic: &str) -> Result<(), Error> {
-        self.run(DeleteTopicRequest { request: None, topic: topic.to_owned() }, DIRECTORY)
-            .await
-            .map(drop)
+        let call = DeleteTopicRequest { request: None, topic: topic.to_owned() };
+        self.run(call, DIRECTORY).await.map(drop)
     }
 
     /// Adds the subscription `name` to a topic.
+    ///
+    /// Errors: `Refused`, if the topic or a queue that the subscription names does not exist, if
+    /// the name is invalid or taken, if the endpoint or a filter is invalid, or if there are too
+    /// many subscriptions.
     pub async fn subscribe(
         &self,
         topic: &str,
         name: &str,
         subscription: Subscription,
     ) -> Result<SubscribeReply, Error> {
-        let (name, subscription) = (name.to_owned(), Some(subscription));
-        let call = SubscribeRequest { request: None, topic: topic.to_owned(), name, subscription };
+        let call = SubscribeRequest {
+            request: None,
+            topic: topic.to_owned(),
+            name: name.to_owned(),
+            subscription: Some(subscription),
+        };
         self.run(call, CallTarget::Topic(topic)).await
     }
 
-    /// Lists subscriptions of a topic with `search` in their name, in order.
+    /// Lists subscriptions of a topic with `search` in their name, in order. `after` is the `next` field of the
+    /// previous page, or empty for the first page.
+    ///
+    /// Errors: `Refused`, if the topic does not exist, or if `limit` is too large.
     pub async fn list_subscriptions(
         &self,
         topic: &str,
@@ -124,6 +152,8 @@ impl Client {
     }
 
     /// The settings and counters of the subscription `name`.
+    ///
+    /// Errors: `Refused`, if the topic or the subscription does not exist.
     pub async fn get_subscription(
         &self,
         topic: &str,
@@ -138,6 +168,8 @@ impl Client {
     }
 
     /// As [`Self::get_subscription`], with the bytes of its waiting messages. That takes up to a second.
+    ///
+    /// Errors: as for [`Self::get_subscription`].
     pub async fn measure_subscription(
         &self,
         topic: &str,
@@ -152,6 +184,9 @@ impl Client {
     }
 
     /// Changes a subscription.
+    ///
+    /// Errors: `Refused`, if the topic or the subscription does not exist, or if a new setting is
+    /// invalid.
     pub async fn set_subscription(
         &self,
         topic: &str,
@@ -160,9 +195,11 @@ impl Client {
     ) -> Result<(), Error> {
         let SubscriptionChange { mut subscription, filters, dead_letter_queue, remove_metadata } =
             change;
-        let (set_filters, set_dead_letter_queue) = (filters.is_some(), dead_letter_queue.is_some());
+        let set_filters = filters.is_some();
+        let set_dead_letter_queue = dead_letter_queue.is_some();
         subscription.filters = filters.unwrap_or_default();
         subscription.dead_letter_queue = dead_letter_queue.unwrap_or_default();
+
         let call = SetSubscriptionRequest {
             request: None,
             topic: topic.to_owned(),
@@ -178,6 +215,8 @@ impl Client {
 
     /// Creates and returns a new secret for signing the subscription's webhooks. For one day, the
     /// webhooks are also signed with the previous secret.
+    ///
+    /// Errors: `Refused`, if the topic or the subscription does not exist.
     pub async fn renew_secret(&self, topic: &str, name: &str) -> Result<String, Error> {
         let call = SetSubscriptionRequest {
             topic: topic.to_owned(),
@@ -189,6 +228,8 @@ impl Client {
     }
 
     /// Deletes a subscription. It still delivers its waiting messages, unless that fails for a minute.
+    ///
+    /// Errors: `Refused`, if the topic or the subscription does not exist.
     pub async fn unsubscribe(&self, topic: &str, name: &str) -> Result<(), Error> {
         let call =
             UnsubscribeRequest { request: None, topic: topic.to_owned(), name: name.to_owned() };
@@ -199,6 +240,9 @@ impl Client {
     /// them for every matching subscription.
     ///
     /// Takes 1 to 128 messages and returns their ids in order.
+    ///
+    /// Errors: `Refused`, if the topic does not exist or is full, if a message is invalid or too
+    /// large, or if a message matches no subscription.
     pub async fn publish(
         &self,
         topic: &str,

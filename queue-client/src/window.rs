@@ -22,24 +22,25 @@ impl Window {
         Self { next_sequence: 1, unanswered: BTreeSet::new() }
     }
 
-    /// Whether the next sequence number is within the window.
-    pub(crate) fn has_room(&self) -> bool {
-        self.unanswered.first().is_none_or(|lowest| self.next_sequence - lowest < SESSION_WINDOW)
+    /// Whether the next sequence number is beyond the window.
+    pub(crate) fn is_full(&self) -> bool {
+        self.unanswered.first().is_some_and(|lowest| self.next_sequence - lowest >= SESSION_WINDOW)
     }
 
     /// Takes the next number; `None` while the window is full.
     pub(crate) fn acquire(&mut self) -> Option<u64> {
-        if !self.has_room() {
+        if self.is_full() {
             return None;
         }
+
         let sequence = self.next_sequence;
         self.next_sequence += 1;
         self.unanswered.insert(sequence);
         Some(sequence)
     }
 
-    /// Releases a number: its reply is no longer needed.
-    pub(crate) fn release(&mut self, sequence: u64) {
+    /// Frees a number: its reply is no longer needed.
+    pub(crate) fn free(&mut self, sequence: u64) {
         self.unanswered.remove(&sequence);
     }
 }
@@ -55,10 +56,10 @@ mod tests {
             assert_eq!(window.acquire(), Some(sequence));
         }
         for answered in 2..=SESSION_WINDOW {
-            window.release(answered);
+            window.free(answered);
             assert_eq!(window.acquire(), None, "number 1 is unanswered");
         }
-        window.release(1);
+        window.free(1);
         assert_eq!(window.acquire(), Some(SESSION_WINDOW + 1));
     }
 
@@ -67,7 +68,7 @@ mod tests {
         let mut window = Window::new();
         for sequence in 1..=3 * SESSION_WINDOW {
             assert_eq!(window.acquire(), Some(sequence));
-            window.release(sequence);
+            window.free(sequence);
         }
     }
 }

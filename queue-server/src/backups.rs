@@ -1,5 +1,5 @@
-//! Connects the scheduler of backups to this node. The leader of the directory takes them, or without one
-//! the leader of another shard, so they go on as long as any shard works.
+//! Connects the backup scheduler to this node. The leader of the directory takes the backups. If the directory
+//! has none, the leader of another shard does. So backups go on as long as any shard works.
 
 use std::sync::{Arc, Weak};
 
@@ -19,33 +19,40 @@ struct Host {
 /// Starts the scheduler, if there is a target.
 pub(crate) fn start_scheduler(node: &Arc<Node>, config: &Config) -> std::io::Result<()> {
     let Some(location) = config.backup_target.clone() else { return Ok(()) };
+
     let schedule = Schedule {
         location,
         interval: config.backup_interval,
         keep: config.backup_keep,
         covers_app: !config.backup_with.is_empty(),
     };
+
     let host = Host { node: Arc::downgrade(node), app_addresses: config.backup_with.clone() };
     let scheduler = Scheduler::start(schedule, node.backup_keys.clone(), host)?;
     node.backup_scheduler.get_or_init(|| scheduler);
     Ok(())
 }
 
+/// In which role this node may take a backup now, if any.
 fn turn_of(node: &Node) -> Option<Turn> {
     let directory = node.directory()?;
     if directory.is_active_leader() {
         return Some(Turn::DirectoryLeader);
     }
+
     let status = directory.status();
     let is_stopped = status.health.is_cut_off || status.halted.is_some();
-    (is_stopped && node.shards().iter().any(RaftGroup::is_leader))
-        .then(|| Turn::ShardLeader { node: node.replica().node() })
+    if is_stopped && node.shards().iter().any(RaftGroup::is_leader) {
+        return Some(Turn::ShardLeader { node: node.replica().node() });
+    }
+    None
 }
 
 impl ScheduleHost for Host {
     fn turn(&self) -> Option<(Turn, Cluster)> {
         let node = self.node.upgrade()?;
         let turn = turn_of(&node)?;
+
         let members = node.directory()?.members();
         let queue = members.into_iter().map(|(id, grpc)| NodeAddress {
             kind: NodeKind::Queue,
@@ -57,6 +64,7 @@ impl ScheduleHost for Host {
             node: None,
             grpc,
         });
+
         let cluster = Cluster {
             nodes: queue.chain(app).collect(),
             connector: node.tls_listeners().identity.connector(),

@@ -12,15 +12,43 @@ use tercet_backup::{BackupError, BackupKeys, BackupName, Location};
 use tercet_config::parse_member;
 use tercet_machine::FeatureLevel;
 use tercet_monitoring::PublicAddress;
-use tercet_net::{ListenerFlags, check_listeners};
+use tercet_net::{Listener, ListenerError, ListenerFlags, check_listeners};
 use tercet_proto::controls::parse_duration;
 use tercet_replica::RowStoreMemory;
 use tercet_telemetry::TelemetryArgs;
 
 use crate::oidc::IssuerConfig;
 
-const NO_CLUSTER_KEY: &str = "messages are encrypted, so the node needs --cluster-key: the file of the \
-                              other nodes, or for a new cluster a private file with the output of: openssl rand -hex 32";
+/// Why the settings of a node contradict each other, or are unsafe.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConfigError {
+    #[error("node {0} is not among the members; add --member {0}=ADDRESS")]
+    NotMember(u64),
+    #[error("two --member flags have the same id; give each node its own")]
+    DuplicateMember,
+    #[error("--backup-with needs --backup-target")]
+    NoBackupTarget,
+    #[error(transparent)]
+    UnsafeListener(#[from] ListenerError),
+    #[error(
+        "messages are encrypted, so the node needs --cluster-key: the file of the other nodes, or for a new \
+         cluster a private file with the output of: openssl rand -hex 32"
+    )]
+    NoClusterKey,
+}
+
+/// Why the value of a flag is invalid.
+#[derive(Debug, thiserror::Error)]
+enum InvalidFlag {
+    #[error("expected http[s]://HOST[:PORT][/PATH]")]
+    BaseUrl,
+    #[error("{0}")]
+    Duration(Box<dyn std::error::Error + Send + Sync>),
+    #[error("expected at least 1s")]
+    TooShort,
+    #[error("expected 3 or 5")]
+    Replicas,
+}
 
 /// Run a node of a cluster. Every message is stored on three nodes, and acknowledged when a majority
 /// has fsynced it.
@@ -257,43 +285,54 @@ impl Config {
         addresses
     }
 
-    /// Returns an explanation for the operator if this configuration is invalid.
-    #[must_use]
-    pub fn validation_error(&self) -> Option<String> {
+    /// Checks the flags that depend on each other.
+    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
         let members = self.members();
         if !members.contains_key(&self.node) {
-            return Some(format!(
-                "node {0} is not among the members; add --member {0}=ADDRESS",
-                self.node
-            ));
+            return Err(ConfigError::NotMember(self.node));
         }
         if members.len() < self.members.len() {
-            return Some("two --member flags have the same id; give each node its own".to_owned());
+            return Err(ConfigError::DuplicateMember);
         }
         if self.backup_target.is_none() && !self.backup_with.is_empty() {
-            return Some("--backup-with needs --backup-target".to_owned());
+            return Err(ConfigError::NoBackupTarget);
         }
-        let listener =
-            |flag, address, allows_plain| tercet_net::Listener { flag, address, allows_plain };
-        let mut listeners =
-            vec![listener("--grpc", self.grpc, false), listener("--http", self.http, true)];
-        listeners.extend(self.tcp.map(|tcp| listener("--tcp", tcp, true)));
-        if let Some(address) = self.public_grpc {
-            listeners.push(listener("--public-grpc", address, self.has_tls_proxy()));
-        }
+
         let flags = ListenerFlags {
             has_tls: self.tls.is_some(),
             is_plain: self.plain,
             local_only: &self.local_only_flags(),
         };
-        let lacks_key = self.cluster_key.is_none() && !self.keyless && !self.local_key;
-        check_listeners(&listeners, &flags)
-            .err()
-            .or_else(|| lacks_key.then(|| NO_CLUSTER_KEY.to_owned()))
+        check_listeners(&self.listeners(), &flags)?;
+
+        let is_local = self.keyless || self.local_key;
+        if self.cluster_key.is_none() && !is_local {
+            return Err(ConfigError::NoClusterKey);
+        }
+        Ok(())
     }
 
-    /// Whether the TLS of clients ends at named proxies. A gRPC call carries its secret, so `--plain`
-    /// alone does not free `--public-grpc` from TLS.
+    fn listeners(&self) -> Vec<Listener> {
+        let mut listeners = vec![
+            Listener { flag: "--grpc", address: self.grpc, allows_plain: false },
+            Listener { flag: "--http", address: self.http, allows_plain: true },
+        ];
+
+        if let Some(address) = self.tcp {
+            listeners.push(Listener { flag: "--tcp", address, allows_plain: true });
+        }
+        if let Some(address) = self.public_grpc {
+            listeners.push(Listener {
+                flag: "--public-grpc",
+                address,
+                allows_plain: self.has_tls_proxy(),
+            });
+        }
+        listeners
+    }
+
+    /// Whether named proxies terminate the TLS of clients. A gRPC call carries its secret, so `--plain` alone
+    /// does not exempt `--public-grpc` from TLS.
     pub(crate) const fn has_tls_proxy(&self) -> bool {
         self.plain && !self.proxies.is_empty()
     }
@@ -354,25 +393,27 @@ impl Config {
     }
 }
 
-fn parse_base_url(text: &str) -> Result<String, &'static str> {
+fn parse_base_url(text: &str) -> Result<String, InvalidFlag> {
     let uri = text.parse::<http::Uri>().unwrap_or_default();
-    let is_valid = matches!(uri.scheme_str(), Some("http" | "https")) && uri.query().is_none();
-    is_valid
-        .then(|| text.trim_end_matches('/').to_owned())
-        .ok_or("expected http[s]://HOST[:PORT][/PATH]")
+    if !matches!(uri.scheme_str(), Some("http" | "https")) || uri.query().is_some() {
+        return Err(InvalidFlag::BaseUrl);
+    }
+    Ok(text.trim_end_matches('/').to_owned())
 }
 
-fn parse_backup_time(text: &str) -> Result<Duration, String> {
-    Some(parse_duration(text)?)
-        .filter(|time| *time >= MIN_INTERVAL)
-        .ok_or_else(|| "expected at least 1s".to_owned())
+fn parse_backup_time(text: &str) -> Result<Duration, InvalidFlag> {
+    let time = parse_duration(text).map_err(|cause| InvalidFlag::Duration(cause.into()))?;
+    if time < MIN_INTERVAL {
+        return Err(InvalidFlag::TooShort);
+    }
+    Ok(time)
 }
 
-fn parse_replicas(text: &str) -> Result<usize, String> {
-    text.parse()
-        .ok()
-        .filter(|replicas| [3, 5].contains(replicas))
-        .ok_or_else(|| "expected 3 or 5".to_owned())
+fn parse_replicas(text: &str) -> Result<usize, InvalidFlag> {
+    match text.parse() {
+        Ok(replicas @ (3 | 5)) => Ok(replicas),
+        _ => Err(InvalidFlag::Replicas),
+    }
 }
 
 #[cfg(test)]
@@ -410,7 +451,7 @@ mod tests {
                 "--grpc 127.0.0.1:1 --member 1=127.0.0.1:1 --public-grpc 10.0.0.1:4 {flags}"
             );
             let config = config(&line.split_whitespace().collect::<Vec<_>>());
-            assert_eq!(config.validation_error().is_none(), is_valid, "{flags}");
+            assert_eq!(config.validate().is_ok(), is_valid, "{flags}");
         }
     }
 
@@ -444,7 +485,7 @@ mod tests {
                         _ => config.tcp.as_mut().expect("it is given"),
                     };
                     *listener_address = address.parse().expect("an address");
-                    let problem = config.validation_error();
+                    let problem = config.validate().err().map(|error| error.to_string());
                     assert_eq!(problem.is_none(), address.starts_with("127"), "{flag} {listener}");
                     let text = problem.unwrap_or_else(|| format!("{flag} {listener}"));
                     assert!(text.contains(flag.as_str()) && text.contains(listener), "{text}");
@@ -462,7 +503,7 @@ mod tests {
             (&["--grpc", "10.0.0.1:1", "--tls", "d", "--plain"], true),
         ] {
             let args = [flags, &["--member", "1=10.0.0.1:1"]].concat();
-            assert_eq!(config(&args).validation_error().is_none(), is_valid, "{flags:?}");
+            assert_eq!(config(&args).validate().is_ok(), is_valid, "{flags:?}");
         }
     }
 
@@ -476,7 +517,7 @@ mod tests {
         ] {
             let members = members.iter().flat_map(|member| ["--member", *member]);
             let args: Vec<&str> = ["--grpc", "127.0.0.1:1"].into_iter().chain(members).collect();
-            assert_eq!(config(&args).validation_error().is_none(), is_valid, "{args:?}");
+            assert_eq!(config(&args).validate().is_ok(), is_valid, "{args:?}");
         }
     }
 }

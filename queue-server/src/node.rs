@@ -1,10 +1,11 @@
 //! The state of one server process: its shards, and whether it is ready to serve.
 //!
-//! Shard 0 is the directory, which maps names to shards. The other shards hold queues and topics. A
+//! Shard 0 is the directory, which maps names to shards. The other shards contain queues and topics. A
 //! node has a replica of the directory, and of some of the others.
 
 use std::num::NonZero;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use parking_lot::RwLock;
 use tercet_backup::{BackupKeys, Scheduler};
@@ -24,6 +25,16 @@ use crate::service::{ClusterKeys, DataKeys, NO_DATA_KEY, Quotas, take_teams_in_t
 use crate::sns::Notifier;
 use crate::tls_listeners::TlsListeners;
 
+/// A node that does not respond, and that will be replaced automatically.
+#[derive(Clone, Copy)]
+pub(crate) struct DownNode {
+    pub(crate) node: u64,
+    /// How long it has been down, at least.
+    pub(crate) downtime: Duration,
+    /// The downtime at which it is replaced.
+    pub(crate) replace_after: Duration,
+}
+
 /// One node of the queue.
 pub(crate) struct Node {
     name: String,
@@ -32,7 +43,7 @@ pub(crate) struct Node {
     pub(crate) ignored_protections: Vec<Protection>,
     /// The URLs of the issuers that roles may trust.
     pub(crate) oidc_issuers: Vec<String>,
-    /// A line for each of them whose keys this node could not read at its last attempt.
+    /// A warning for each issuer whose keys this node could not read at its last attempt.
     pub(crate) issuer_warnings: RwLock<Vec<String>>,
     pub(crate) data_keys: Arc<DataKeys>,
     /// See [`RaftNode::restoration`]. Unset if this node was not restored.
@@ -54,7 +65,7 @@ pub(crate) struct Node {
     directory: OnceLock<RaftGroup<DirectoryMachine>>,
     queue_shards: OnceLock<Replicas<QueueMachine>>,
     /// See [`Self::replacement_status`].
-    replacement_status: RwLock<String>,
+    replacement_status: RwLock<Vec<DownNode>>,
 }
 
 impl Node {
@@ -67,6 +78,7 @@ impl Node {
     ) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
         let pool = Arc::new(FairPool::new(cores));
+
         Self {
             name: config.name(),
             restored_from: OnceLock::new(),
@@ -100,13 +112,18 @@ impl Node {
             let _ = self.restored_from.set(restoration);
         }
 
-        let _ =
-            self.directory.set(self.replica.open_directory(config.shards, config.replicas).await?);
+        let directory = self.replica.open_directory(config.shards, config.replicas).await?;
+        let _ = self.directory.set(directory);
+
         self.replica.expect_timer_sources();
         let replicas = self.replica.host_shards(|_| true).await?;
-        let (quotas, data_keys) = (Arc::clone(&self.quotas), Arc::clone(&self.data_keys));
-        tercet_runtime::spawn(take_teams_in_turn(replicas.clone(), quotas, data_keys));
+        tercet_runtime::spawn(take_teams_in_turn(
+            replicas.clone(),
+            Arc::clone(&self.quotas),
+            Arc::clone(&self.data_keys),
+        ));
         let _ = self.queue_shards.set(replicas);
+
         self.replica.start_serving();
         self.replica.reclaim_leadership();
         Ok(())
@@ -148,13 +165,12 @@ impl Node {
         &self.name
     }
 
-    /// The nodes that are down and when they are replaced, as text for operators. Empty unless this
-    /// node leads the directory.
-    pub(crate) fn replacement_status(&self) -> String {
+    /// The nodes that are down and when they are replaced. Empty unless this node leads the directory.
+    pub(crate) fn replacement_status(&self) -> Vec<DownNode> {
         self.replacement_status.read().clone()
     }
 
-    pub(crate) fn set_replacement_status(&self, status: String) {
+    pub(crate) fn set_replacement_status(&self, status: Vec<DownNode>) {
         *self.replacement_status.write() = status;
     }
 
@@ -165,7 +181,8 @@ impl Node {
 
     /// This node's replicas of the shards of queues.
     pub(crate) fn shards(&self) -> Vec<RaftGroup<QueueMachine>> {
-        self.replicas().map_or_else(Vec::new, |shards| shards.borrow().values().cloned().collect())
+        let Some(replicas) = self.replicas() else { return Vec::new() };
+        replicas.borrow().values().cloned().collect()
     }
 
     /// All shards of queues, according to this node's directory.
@@ -179,10 +196,12 @@ impl Node {
 
     /// See [`DirectoryMachine::cluster_id`]. It is known once this node's directory has any name.
     pub(crate) fn cluster_id(&self) -> Option<u64> {
-        self.cluster_id.get().copied().or_else(|| {
-            let id = self.directory()?.with_machine(DirectoryMachine::cluster_id).ok()??;
-            Some(*self.cluster_id.get_or_init(|| id))
-        })
+        if let Some(id) = self.cluster_id.get() {
+            return Some(*id);
+        }
+
+        let id = self.directory()?.with_machine(DirectoryMachine::cluster_id).ok()??;
+        Some(*self.cluster_id.get_or_init(|| id))
     }
 
     /// Why this node is not ready; see [`RaftNode::not_ready_reasons`].
@@ -190,8 +209,11 @@ impl Node {
         if self.replicas().is_none() {
             return vec!["the node is still opening its shards".to_owned()];
         }
+
         let mut reasons = self.replica.not_ready_reasons();
-        reasons.extend(self.data_keys.current().is_none().then(|| NO_DATA_KEY.to_owned()));
+        if self.data_keys.current().is_none() {
+            reasons.push(NO_DATA_KEY.to_owned());
+        }
         reasons
     }
 
@@ -204,8 +226,10 @@ impl Node {
 /// The line in `/readyz` for a halted shard. It omits the reason, because `/readyz` is public, and
 /// the message of a panic may contain any data.
 fn halt_notice(shard: &ShardStatus) -> Option<String> {
-    let id = shard.shard.0;
-    is_halted(shard).then(|| format!("shard {id} has halted; see: tercet cluster status"))
+    if !is_halted(shard) {
+        return None;
+    }
+    Some(format!("shard {} has halted; see: tercet cluster status", shard.shard.0))
 }
 
 /// A shard halts when applying a log entry panics. It then applies no further entries.

@@ -7,7 +7,7 @@
 //!
 //! The directory is the shard that all nodes are members of. The next change depends only on
 //! the current members. The task can therefore stop at any time, and a deposed leader that still
-//! runs it does no harm. Standby nodes, which hold no queue shard, are chosen first, because they
+//! runs it does no harm. Standby nodes, which have no queue shard, are chosen first, because they
 //! have the lowest load. A replaced node that returns becomes a standby; no replica moves back.
 //!
 //! Invariant: nothing is replaced while half or more of the nodes are down, because then the cause
@@ -21,6 +21,7 @@ use tercet_machine::ShardId;
 use tercet_replica::MemberChange;
 use tokio::time::{Duration, Instant, sleep};
 
+use crate::node::DownNode;
 use crate::service::{self, ClusterPlacement, QueueService};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -37,38 +38,36 @@ pub(crate) async fn run(service: QueueService, replace_after: Option<Duration>) 
     let Some(replace_after) = replace_after else { return };
     let node = service.node();
     let mut last_response: BTreeMap<u64, Instant> = BTreeMap::new();
+
     loop {
         sleep(POLL_INTERVAL.min(replace_after / MIN_POLLS)).await;
         let Some(directory) = node.directory().filter(|directory| directory.is_active_leader())
         else {
             // A new leader measures the downtimes from its own first poll.
             last_response.clear();
-            node.set_replacement_status(String::new());
+            node.set_replacement_status(Vec::new());
             continue;
         };
+
         let nodes: Addresses = directory.members().into_iter().collect();
         let alive = directory.alive_members();
         // The responses are needed only if a node does not answer the directory's heartbeats.
-        let responses = match nodes.keys().all(|id| alive.contains(id)) {
-            true => ClusterPlacement::default(),
-            false => service::cluster_placement(&service, POLL_TIMEOUT).await,
+        let responses = if nodes.keys().all(|id| alive.contains(id)) {
+            ClusterPlacement::default()
+        } else {
+            service::cluster_placement(&service, POLL_TIMEOUT).await
         };
-        let now = Instant::now();
-        last_response.retain(|id, _| nodes.contains_key(id));
-        let mut downtimes = BTreeMap::new();
-        for id in nodes.keys() {
-            let last_response_at = last_response.entry(*id).or_insert(now);
-            if alive.contains(id) || responses.responding.contains(id) {
-                *last_response_at = now;
-            } else {
-                downtimes.insert(*id, now.duration_since(*last_response_at));
-            }
-        }
+        let downtimes = update_downtimes(&mut last_response, &nodes, |id| {
+            alive.contains(id) || responses.responding.contains(id)
+        });
+
         let candidates = nodes_to_replace(&downtimes, nodes.len(), Duration::ZERO);
         let replaceable = downtimes
             .iter()
-            .filter(|(node, _)| candidates.contains(node) && is_replaceable(**node, &responses));
-        node.set_replacement_status(describe_downtimes(replaceable, replace_after));
+            .filter(|(node, _)| candidates.contains(node) && is_replaceable(**node, &responses))
+            .map(|(&node, &downtime)| DownNode { node, downtime, replace_after });
+        node.set_replacement_status(replaceable.collect());
+
         for failed in nodes_to_replace(&downtimes, nodes.len(), replace_after) {
             // One node at a time, because two plans could choose the same standby.
             if advance_replacement(&service, failed, &nodes, &responses).await {
@@ -78,32 +77,39 @@ pub(crate) async fn run(service: QueueService, replace_after: Option<Duration>) 
     }
 }
 
+/// Notes the time for each node that `is_up`, and returns for how long each other node has been down.
+fn update_downtimes(
+    last_response: &mut BTreeMap<u64, Instant>,
+    nodes: &Addresses,
+    is_up: impl Fn(&u64) -> bool,
+) -> BTreeMap<u64, Duration> {
+    let now = Instant::now();
+    last_response.retain(|id, _| nodes.contains_key(id));
+
+    let mut downtimes = BTreeMap::new();
+    for id in nodes.keys() {
+        let last_response_at = last_response.entry(*id).or_insert(now);
+        if is_up(id) {
+            *last_response_at = now;
+        } else {
+            downtimes.insert(*id, now.duration_since(*last_response_at));
+        }
+    }
+    downtimes
+}
+
 fn nodes_to_replace(
     downtimes: &BTreeMap<u64, Duration>,
     node_count: usize,
     replace_after: Duration,
 ) -> Vec<u64> {
     let is_majority_up = downtimes.len() * 2 < node_count;
-    downtimes
-        .iter()
-        .filter(|(_, downtime)| is_majority_up && **downtime >= replace_after)
-        .map(|(node, _)| *node)
-        .collect()
-}
+    if !is_majority_up {
+        return Vec::new();
+    }
 
-/// The status text for operators, which is empty if all nodes are up. `tercet` splits it at "; "
-/// and finds the node at the start of each part.
-fn describe_downtimes<'a>(
-    downtimes: impl Iterator<Item = (&'a u64, &'a Duration)>,
-    replace_after: Duration,
-) -> String {
-    let describe_node = |(node, downtime): (&u64, &Duration)| {
-        let (downtime, limit) = (downtime.as_secs(), replace_after.as_secs());
-        format!(
-            "node {node} has been down for at least {downtime} s and is replaced after {limit} s"
-        )
-    };
-    downtimes.map(describe_node).collect::<Vec<_>>().join("; ")
+    let overdue = downtimes.iter().filter(|(_, downtime)| **downtime >= replace_after);
+    overdue.map(|(node, _)| *node).collect()
 }
 
 /// Plans how to move the failed node's replicas to nodes that are up.
@@ -115,25 +121,30 @@ fn plan_moves(placement: &Placement, failed: &str, live: &BTreeSet<String>) -> V
 
 /// Whether another node can take a replica of this one.
 fn is_replaceable(failed: u64, responses: &ClusterPlacement) -> bool {
-    plan_replacement(failed, responses).0.iter().any(|next| next.add.is_some())
+    plan_replacement(failed, responses).moves.iter().any(|next| next.add.is_some())
 }
 
-/// The moves that replace a node, and the present members of the shards.
-fn plan_replacement(
-    failed: u64,
-    responses: &ClusterPlacement,
-) -> (Vec<ReplicaMove>, BTreeMap<u32, ShardMembers>) {
+/// How a node is replaced.
+struct Replacement {
+    moves: Vec<ReplicaMove>,
+    /// The present members of the shards.
+    shards: BTreeMap<u32, ShardMembers>,
+}
+
+fn plan_replacement(failed: u64, responses: &ClusterPlacement) -> Replacement {
     let failed_name = failed.to_string();
     let live_nodes = responses.responding.iter().map(u64::to_string).collect();
-    let mut directory = responses.directory.clone();
+
     // The failed node stays a learner of the directory, so that it can return as a standby.
+    let mut directory = responses.directory.clone();
     directory.shards.retain(|_, members| members.voters.contains(&failed_name));
-    let placements = [directory, responses.queues.clone()];
-    let moves: Vec<_> = placements
-        .iter()
-        .flat_map(|placement| plan_moves(placement, &failed_name, &live_nodes))
-        .collect();
-    (moves, placements.into_iter().flat_map(|placement| placement.shards).collect())
+
+    let mut replacement = Replacement { moves: Vec::new(), shards: BTreeMap::new() };
+    for placement in [directory, responses.queues.clone()] {
+        replacement.moves.extend(plan_moves(&placement, &failed_name, &live_nodes));
+        replacement.shards.extend(placement.shards);
+    }
+    replacement
 }
 
 /// Makes the next change in each shard of the failed node. Returns false if none is possible.
@@ -144,11 +155,13 @@ async fn advance_replacement(
     responses: &ClusterPlacement,
 ) -> bool {
     let failed_name = failed.to_string();
-    let (moves, shards) = plan_replacement(failed, responses);
+    let Replacement { moves, shards } = plan_replacement(failed, responses);
+
     let mut is_in_progress = false;
     for replica_move in moves {
         let shard = replica_move.shard;
         let Some(members) = shards.get(&shard) else { continue };
+
         // A shard normally has an odd number of voters, so an even number means that the successor
         // was already promoted. The failed node is not removed from the voters until it has a
         // successor.
@@ -156,10 +169,10 @@ async fn advance_replacement(
         if !has_successor && members.voters.contains(&failed_name) {
             continue;
         }
-        let change = replica_move.next_change(members);
-        let Some(change) = change.and_then(|change| to_member_change(shard, change, nodes)) else {
-            continue;
-        };
+
+        let Some(change) = replica_move.next_change(members) else { continue };
+        let Some(change) = to_member_change(shard, change, nodes) else { continue };
+
         is_in_progress = true;
         match service::change_member(service, ShardId(shard), change.clone()).await {
             Ok(()) => tracing::warn!(failed, shard, ?change, "replacing a node that is down"),
@@ -177,17 +190,16 @@ fn to_member_change(
     change: MembershipChange<'_>,
     nodes: &Addresses,
 ) -> Option<MemberChange> {
-    let id = |node: &str| node.parse::<u64>().ok();
     match change {
         MembershipChange::Add(node) => {
-            let node = id(node)?;
+            let node = node.parse().ok()?;
             Some(MemberChange::Add { node, address: nodes.get(&node)?.clone() })
         }
-        MembershipChange::Promote(node) => Some(MemberChange::Promote { node: id(node)? }),
+        MembershipChange::Promote(node) => Some(MemberChange::Promote { node: node.parse().ok()? }),
         MembershipChange::Remove(node) if shard == ShardId::DIRECTORY.0 => {
-            Some(MemberChange::Demote { node: id(node)? })
+            Some(MemberChange::Demote { node: node.parse().ok()? })
         }
-        MembershipChange::Remove(node) => Some(MemberChange::Remove { node: id(node)? }),
+        MembershipChange::Remove(node) => Some(MemberChange::Remove { node: node.parse().ok()? }),
         // A node that is down leads no shard.
         MembershipChange::TransferLeader => None,
     }

@@ -23,19 +23,25 @@ pub(crate) async fn restore(
     keys: &BackupKeys,
     config: &Config,
 ) -> Result<(), StartError> {
-    let invalid = |error: BackupError| StartError::Backup(error.to_string());
     if !replica.is_blank() {
-        check_restored_from(name, replica.restoration()?.as_deref()).map_err(invalid)?;
+        check_restored_from(name, replica.restoration()?.as_deref()).map_err(unusable_backup)?;
         tracing::info!("ignoring --restore: this node was already restored");
         return Ok(());
     }
-    let backup = Backup::open(name, keys).await.map_err(invalid)?;
-    let shards = backup.shards_of(NodeKind::Queue).map_err(invalid)?;
+
+    let backup = Backup::open(name, keys).await.map_err(unusable_backup)?;
+    let shards = backup.shards_of(NodeKind::Queue).map_err(unusable_backup)?;
     let shards: Vec<ShardBackup> =
         shards.into_iter().map(|shard| shard_backup(&backup, shard)).collect();
+
     replica.restore(&backup.id(), &shards, config.replicas).await?;
     tracing::info!(%backup, "restored; the cluster is held until: tercet cluster release");
     Ok(())
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it fits into map_err")]
+fn unusable_backup(error: BackupError) -> StartError {
+    StartError::Backup(error.to_string())
 }
 
 /// A shard of a backup, as a replica reads it.
@@ -44,6 +50,7 @@ pub(crate) fn shard_backup(backup: &Backup, shard: &BackupShard) -> ShardBackup 
         ShardId::DIRECTORY => RestoreHooks::of::<DirectoryMachine>(),
         _ => RestoreHooks::of::<QueueMachine>(),
     };
+
     ShardBackup {
         shard: ShardId(shard.shard),
         is_behind: shard.is_behind,

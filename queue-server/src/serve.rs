@@ -1,6 +1,7 @@
 //! Runs a node. It binds its listeners, connects the protocols to the service, opens its
 //! shards, and stops cleanly on a signal.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use futures::future::{LocalBoxFuture, OptionFuture};
 use tercet_admin::NodeKind;
 use tercet_backup::{BackupKeys, check_before_restore};
 use tercet_net::{ConnectionLimiter, TcpListener};
+use tercet_queue_directory::KeyPair;
 use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
     system_wall_clock,
@@ -19,11 +21,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
 use crate::api::{
-    Audience, CallAuthentication, Chaos, Cmq, CmqHttp, Console, Guard, HttpApi, MAX_CONNECTIONS,
-    Sqs, http_router, serve_grpc, serve_tcp,
+    Audience, CallAuthentication, Chaos, Cmq, CmqHttp, Console, GrpcServerError, Guard, HttpApi,
+    MAX_CONNECTIONS, Sqs, http_router, serve_grpc, serve_tcp,
 };
 use crate::backups::start_scheduler;
-use crate::config::Config;
+use crate::config::{Config, ConfigError};
 use crate::node::Node;
 use crate::node_replacement;
 use crate::oidc::Federation;
@@ -50,7 +52,10 @@ const DEV_TIMERS: RaftTimers = RaftTimers {
 /// Why a node cannot start, or has stopped.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RunError {
-    /// The configuration is invalid.
+    /// The settings contradict each other, or are unsafe.
+    #[error(transparent)]
+    Settings(#[from] ConfigError),
+    /// A setting, or a file that it names, cannot be used.
     #[error("{0}")]
     Config(String),
     /// A key file cannot be used.
@@ -72,7 +77,7 @@ pub(crate) enum RunError {
     },
     /// The gRPC server has failed.
     #[error("the gRPC server has failed: {0}")]
-    Server(String),
+    Server(GrpcServerError),
     /// A write or an fsync has failed. The process must exit at once, without a clean stop.
     #[error("the replica has failed, and its last writes may not be on disk: {0}")]
     Failed(String),
@@ -108,9 +113,8 @@ pub(crate) fn run(config: Config) -> LocalBoxFuture<'static, Result<(), RunError
 pub fn run_simulated(
     config: Config,
     stop: LocalBoxFuture<'static, ()>,
-) -> LocalBoxFuture<'static, Result<(), String>> {
-    let result = run_until(config, stop.map(Ok).boxed_local());
-    result.map(|result| result.map_err(|error| error.to_string())).boxed_local()
+) -> LocalBoxFuture<'static, Result<(), impl std::error::Error>> {
+    run_until(config, stop.map(Ok).boxed_local())
 }
 
 fn run_until(
@@ -118,12 +122,8 @@ fn run_until(
     stop: LocalBoxFuture<'static, Result<(), RunError>>,
 ) -> LocalBoxFuture<'static, Result<(), RunError>> {
     Box::pin(async move {
-        if let Some(problem) = config.validation_error() {
-            return Err(RunError::Config(problem));
-        }
+        config.validate()?;
 
-        let bind =
-            |address| tercet_net::listen(address).map_err(io(format!("listening on {address}")));
         let listeners = Listeners {
             grpc: bind(config.grpc)?,
             public_grpc: config.public_grpc.map(bind).transpose()?,
@@ -132,6 +132,10 @@ fn run_until(
         };
         serve(config, listeners, DevHooks::default(), Box::new(|_| stop)).await
     })
+}
+
+fn bind(address: SocketAddr) -> Result<TcpListener, RunError> {
+    tercet_net::listen(address).map_err(io(format!("listening on {address}")))
 }
 
 /// The sockets of a node.
@@ -151,31 +155,70 @@ pub(crate) struct DevHooks {
     pub(crate) chaos: Option<Arc<Chaos>>,
 }
 
+/// The keys, certificates and tokens that the configuration names.
+struct Secrets {
+    operator_key_pair: Option<KeyPair>,
+    cluster_keys: ClusterKeys,
+    backup_keys: BackupKeys,
+    tls_listeners: Arc<TlsListeners>,
+    push_tls: push::TlsClient,
+    metrics_access: MetricsAccess,
+}
+
+impl Secrets {
+    fn read(config: &Config) -> Result<Self, RunError> {
+        let operator_key_pair =
+            config.operator_key.as_deref().map(read_operator_key).transpose()?;
+        let cluster_keys = ClusterKeys::read(config)?;
+        let backup_keys =
+            config.backup_keys().map_err(|error| RunError::Config(error.to_string()))?;
+        let tls_listeners = Arc::new(
+            TlsListeners::new(config).map_err(|error| RunError::Config(error.to_string()))?,
+        );
+        let push_tls = push::TlsClient::new(&config.push_ca)
+            .map_err(|it| RunError::Config(format!("--push-ca {it}")))?;
+        let metrics_access = MetricsAccess::from_env(config.keyless || config.local_key)
+            .map_err(|error| RunError::Config(error.to_string()))?;
+
+        Ok(Self {
+            operator_key_pair,
+            cluster_keys,
+            backup_keys,
+            tls_listeners,
+            push_tls,
+            metrics_access,
+        })
+    }
+}
+
 /// Called when the shards are open. The node stops when the returned future ends.
 type RunUntil = Box<dyn FnOnce(QueueService) -> LocalBoxFuture<'static, Result<(), RunError>>>;
 
+/// Runs a node on bound `listeners`, until the future of `run_until` ends or the node fails.
 pub(crate) async fn serve(
     config: Config,
     listeners: Listeners,
     DevHooks { http_opened, routes, chaos }: DevHooks,
     run_until: RunUntil,
 ) -> Result<(), RunError> {
-    let operator_key_pair = config.operator_key.as_deref().map(read_operator_key).transpose()?;
-    let cluster_keys = ClusterKeys::read(&config)?;
-    let backup_keys = config.backup_keys().map_err(|error| RunError::Config(error.to_string()))?;
-    let tls_listeners =
-        Arc::new(TlsListeners::new(&config).map_err(|error| RunError::Config(error.to_string()))?);
-    let push_tls = push::TlsClient::new(&config.push_ca)
-        .map_err(|it| RunError::Config(format!("--push-ca {it}")))?;
-    let metrics_access =
-        MetricsAccess::from_env(config.keyless || config.local_key).map_err(RunError::Config)?;
+    // Everything that can be wrong in the configuration is read before the data is opened.
+    let Secrets {
+        operator_key_pair,
+        cluster_keys,
+        backup_keys,
+        tls_listeners,
+        push_tls,
+        metrics_access,
+    } = Secrets::read(&config)?;
     let Listeners { grpc, public_grpc, http, tcp } = listeners;
+
     let replica = open_replica(&config, &tls_listeners, &backup_keys).await?;
     let reserved = tercet_replica::limits::reserved_descriptors(replica_count(&replica, &config)?);
     let limiter = ConnectionLimiter::new(MAX_CONNECTIONS, reserved);
     if tercet_telemetry::is_tracing() {
         replica.watch_fsyncs();
     }
+
     let node = Arc::new(Node::new(
         &config,
         Arc::clone(&replica),
@@ -185,47 +228,41 @@ pub(crate) async fn serve(
     ));
     let data_key_keeper = DataKeyKeeper::new(Arc::clone(&node), &config.data);
     tercet_runtime::spawn(tls_listeners.identity.clone().watch());
+
     let (stop, stopped) = watch::channel(false);
     let keys =
         KeyRing::new(Arc::clone(&node), operator_key_pair, config.local_key, config.key_rate);
     let keys = Arc::new(keys.with_any_key(config.is_dev && config.keyless));
     tercet_runtime::spawn(Arc::clone(&keys).record_uses());
+
     let service = QueueService::new(Arc::clone(&node));
     tercet_runtime::spawn(QuotaMonitor::new(Arc::clone(&node)).run());
     replica.set_forwarded_call_handler(Arc::new(ForwardedCalls::new(&service)));
-    let cmq = Cmq { service: service.clone(), tcp_addresses: config.tcp_routes() };
-    let cmq_http = CmqHttp::new(cmq.clone(), Arc::clone(&keys)).router();
+
     let federation = Federation::new(&config.oidc_issuers, Arc::clone(&keys));
-    let federation = Arc::new(federation.map_err(RunError::Config)?);
+    let federation = Arc::new(federation.map_err(|error| RunError::Config(error.to_string()))?);
     let authentication = CallAuthentication::new(Arc::clone(&keys), config.keyless)
         .with_federation(Arc::clone(&federation));
     tercet_runtime::spawn(watch_issuers(Arc::clone(&federation), service.clone(), stopped.clone()));
-    let console =
-        Console::new(service.clone(), Arc::clone(&keys), &config).router(Arc::clone(&federation));
-    let sqs = Sqs::new(service.clone(), Arc::clone(&keys), config.tls.is_some() && !config.plain);
+
+    // HTTP and TCP serve from here on, so the node answers its probes while it starts.
+    let cmq = Cmq { service: service.clone(), tcp_addresses: config.tcp_routes() };
+    let http_api = new_http_api(&config, &cmq, &keys, federation, metrics_access, routes, chaos);
     if let Some(tcp) = tcp {
         tercet_runtime::spawn(serve_tcp(
-            (tcp, tls_listeners.tcp.clone()),
+            tcp,
+            tls_listeners.tcp.clone(),
             limiter.clone(),
             cmq,
             keys,
         ));
     }
-    let probes = http_router(service.clone(), metrics_access, config.grpc_port_for_clients());
-    let others = probes.merge(cmq_http).merge(console).merge(routes);
-    let http_api = HttpApi {
-        guard: Guard::new(&config),
-        sqs: sqs.with_chaos(chaos).with_federation(federation),
-        others,
-    };
-    let http_served = http_api.serve(
-        (http, tls_listeners.http.clone()),
-        limiter.clone(),
-        node.shutdown().clone(),
-    );
+
+    let http_served =
+        http_api.serve(http, tls_listeners.http.clone(), limiter.clone(), node.shutdown().clone());
     tercet_runtime::spawn(OptionFuture::from(http_opened).then(|_| http_served));
 
-    // A restore can take hours. The node answers its probes meanwhile, but no peer.
+    // A restore can take hours. gRPC starts only afterwards, so that no peer reaches the node meanwhile.
     if let Some(backup) = &config.restore {
         restore(&replica, backup, &backup_keys, &config).await?;
     }
@@ -242,23 +279,50 @@ pub(crate) async fn serve(
             push_tls,
             stopped,
         ));
+
         let Config { grpc, http, tcp, .. } = &config;
         tracing::info!(node = config.node, %grpc, %http, tcp = tcp.map(tracing::field::display), "serving");
         run_until(service).await?;
         finish_calls(&node, Duration::from_millis(config.shutdown_delay_ms)).await;
         Ok::<(), RunError>(())
     };
+
     tokio::select! {
         served = serve => served?,
         wrong = data_key_keeper.run() => return Err(wrong.into()),
         reason = replica.failed() => return Err(RunError::Failed(reason)),
     }
+
     replica.stop().await;
     stop.send_replace(true);
     match tokio::time::timeout(STOP_GRACE, grpc_server).await {
         Ok(result) => result.map_err(RunError::Server),
         // Streams that clients keep open end with the process.
         Err(_) => Ok(()),
+    }
+}
+
+/// Puts together the protocols of the HTTP listener.
+fn new_http_api(
+    config: &Config,
+    cmq: &Cmq,
+    keys: &Arc<KeyRing>,
+    federation: Arc<Federation>,
+    metrics_access: MetricsAccess,
+    dev_routes: Router,
+    chaos: Option<Arc<Chaos>>,
+) -> HttpApi {
+    let service = &cmq.service;
+    let cmq_http = CmqHttp::new(cmq.clone(), Arc::clone(keys)).router();
+    let console =
+        Console::new(service.clone(), Arc::clone(keys), config).router(Arc::clone(&federation));
+    let sqs = Sqs::new(service.clone(), Arc::clone(keys), config.tls.is_some() && !config.plain);
+    let probes = http_router(service.clone(), metrics_access, config.grpc_port_for_clients());
+
+    HttpApi {
+        guard: Guard::new(config),
+        sqs: sqs.with_chaos(chaos).with_federation(federation),
+        others: probes.merge(cmq_http).merge(console).merge(dev_routes),
     }
 }
 
@@ -273,8 +337,10 @@ fn start_maintenance(service: &QueueService, config: &Config) {
         tercet_runtime::spawn(log_problems(service.clone()));
     }
 
-    let replace_after = Some(Duration::from_secs(config.replace_after_s))
-        .filter(|replace_after| !replace_after.is_zero());
+    let replace_after = match config.replace_after_s {
+        0 => None,
+        seconds => Some(Duration::from_secs(seconds)),
+    };
     tercet_runtime::spawn(node_replacement::run(service.clone(), replace_after));
 }
 
@@ -286,7 +352,7 @@ fn start_grpc(
     public_listener: Option<TcpListener>,
     limiter: &ConnectionLimiter,
     stopped: &watch::Receiver<bool>,
-) -> impl Future<Output = Result<(), String>> + use<> {
+) -> impl Future<Output = Result<(), GrpcServerError>> + use<> {
     // A caller has one budget of memory for both addresses.
     let authentication = Arc::new(authentication);
     let mut listeners = vec![(Audience::Cluster, cluster_listener)];
@@ -314,9 +380,9 @@ async fn watch_issuers(
     service: QueueService,
     mut stopped: watch::Receiver<bool>,
 ) {
-    let report = |warnings| *service.node().issuer_warnings.write() = warnings;
+    let issuer_warnings = &service.node().issuer_warnings;
     tokio::select! {
-        () = federation.watch_issuers(report) => {}
+        () = federation.watch_issuers(|warnings| *issuer_warnings.write() = warnings) => {}
         _ = stopped.wait_for(|stopped| *stopped) => {}
     }
 }
@@ -333,6 +399,7 @@ async fn open_replica(
             .await
             .map_err(|error| StartError::Backup(error.to_string()))?;
     }
+
     let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
     let replica = RaftNode::open_on(volume, replica_config(config, tls_listeners))?;
     let replica = Arc::new(replica.with_row_store_memory(config.row_store_mib));
@@ -344,7 +411,8 @@ async fn open_replica(
 
 /// The replicas on this node, or its share of those of a new cluster. The directory counts too.
 fn replica_count(replica: &RaftNode, config: &Config) -> Result<usize, StartError> {
-    let (shards, nodes) = (config.shards as usize, config.members.len());
+    let shards = config.shards as usize;
+    let nodes = config.members.len();
     let share = (shards * config.replicas.min(nodes)).div_ceil(nodes);
     Ok(replica.stored_shards()?.len().max(share + 1))
 }
@@ -354,7 +422,7 @@ fn replica_count(replica: &RaftNode, config: &Config) -> Result<usize, StartErro
 async fn finish_calls(node: &Node, delay: Duration) {
     node.shutdown().announce(delay).await;
     tracing::info!("stopping: transferring the leadership of this node's shards");
-    // First, because answering thousands of polls would delay the transfer.
+    // This comes first, because answering thousands of polls would delay the transfer.
     node.replica().transfer_leaderships().await;
     node.shutdown().close().await;
 }

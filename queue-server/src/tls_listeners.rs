@@ -17,18 +17,6 @@ impl TlsListeners {
     /// Without certificates the listeners have no TLS. Fails if the certificates are invalid.
     pub(crate) fn new(config: &Config) -> Result<Self, TlsError> {
         let identity = TlsIdentity::open(config.tls.as_deref(), "queue", config.node)?;
-        let with_tls = |name, protocol, listener| {
-            let allows_anonymous = config.tls_open.contains(&listener);
-            identity.acceptor(name, protocol, allows_anonymous)
-        };
-        // With `--plain`, HTTP and TCP have no TLS, even if gRPC has certificates.
-        let with_tls_unless_plain = |name, protocol, listener| {
-            if config.plain {
-                Acceptor::new(name, None, protocol, false)
-            } else {
-                with_tls(name, protocol, listener)
-            }
-        };
 
         let public_grpc = if config.has_tls_proxy() {
             Acceptor::new("public-grpc", None, Protocol::Grpc, true).only_behind(&config.proxies)
@@ -38,12 +26,48 @@ impl TlsListeners {
 
         Ok(Self {
             public_grpc,
-            grpc: with_tls("grpc", Protocol::Grpc, OpenListener::Grpc).behind(&config.proxies),
-            http: with_tls_unless_plain("http", Protocol::Http, OpenListener::Http)
-                .behind(&config.proxies),
-            tcp: with_tls_unless_plain("tcp", Protocol::CmqTcp, OpenListener::Tcp)
-                .behind(&config.proxies),
+            grpc: with_tls(config, &identity, "grpc", Protocol::Grpc, OpenListener::Grpc),
+            http: with_tls_unless_plain(
+                config,
+                &identity,
+                "http",
+                Protocol::Http,
+                OpenListener::Http,
+            ),
+            tcp: with_tls_unless_plain(
+                config,
+                &identity,
+                "tcp",
+                Protocol::CmqTcp,
+                OpenListener::Tcp,
+            ),
             identity,
         })
     }
+}
+
+/// An acceptor that demands a certificate of its callers, unless `--tls-open` names its listener.
+fn with_tls(
+    config: &Config,
+    identity: &TlsIdentity,
+    name: &'static str,
+    protocol: Protocol,
+    listener: OpenListener,
+) -> Acceptor {
+    let allows_anonymous = config.tls_open.contains(&listener);
+    identity.acceptor(name, protocol, allows_anonymous).behind(&config.proxies)
+}
+
+/// With `--plain`, HTTP and TCP have no TLS, even if gRPC has certificates.
+fn with_tls_unless_plain(
+    config: &Config,
+    identity: &TlsIdentity,
+    name: &'static str,
+    protocol: Protocol,
+    listener: OpenListener,
+) -> Acceptor {
+    if config.plain {
+        return Acceptor::new(name, None, protocol, false).behind(&config.proxies);
+    }
+    with_tls(config, identity, name, protocol, listener)
 }

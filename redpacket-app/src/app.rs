@@ -1,4 +1,5 @@
-//! [`App`] holds what a node has once, whichever sets it serves. The API handlers share one instance.
+//! [`App`] contains the services that a node has only once, whichever sets it serves. The API
+//! handlers share one instance.
 
 use std::sync::{Arc, OnceLock};
 
@@ -57,7 +58,7 @@ pub(crate) struct App {
     pub(crate) reconciliation_files: SharedBudget,
 }
 
-/// Holds the services once they have started. It is empty while the node starts.
+/// Contains the services once they have started. It is empty while the node starts.
 pub(crate) type AppCell = Arc<OnceLock<Arc<App>>>;
 
 /// The node's services. Errors: `NotApplied` while the node is starting.
@@ -72,7 +73,8 @@ impl App {
         replica: Arc<RaftNode>,
         sets: Sets,
         tls: TlsSetup,
-        (keys, programs): (ClusterKeys, ProgramCredentials),
+        keys: ClusterKeys,
+        programs: ProgramCredentials,
         risk_client: Option<Arc<dyn RiskClient>>,
     ) -> Result<Self, Error> {
         let degradation = Arc::new(Degradation::load(&config.data));
@@ -143,15 +145,18 @@ impl App {
     /// Why a load balancer should send no requests to this node. It is ready if the list is empty.
     pub(crate) fn not_ready_reasons(&self) -> Vec<String> {
         let mut reasons = self.replica.not_ready_reasons();
+
         let mut voting = self.replica.status();
         voting.retain(|status| !status.is_damaged && status.voters.contains(&self.replica.node()));
-        // During a move or a repair a node has half of a set. It passes the requests for that set on.
-        let own = self.sets.ids().filter(|set| {
-            voting.iter().filter(|status| SetId::of_shard(status.shard) == Some(*set)).count()
-                == SHARDS_PER_SET as usize
-        });
-        for set in own.filter(|set| self.sets.local::<SetShards>(*set).is_none()) {
-            reasons.push(format!("set {set}: its services have not started yet"));
+
+        for set in self.sets.ids() {
+            // During a move or a repair a node has only one shard of a set. It forwards the requests
+            // for that set, and is ready without its services.
+            let shards = voting.iter().filter(|status| SetId::of_shard(status.shard) == Some(set));
+            let has_whole_set = shards.count() == SHARDS_PER_SET as usize;
+            if has_whole_set && self.sets.local::<SetShards>(set).is_none() {
+                reasons.push(format!("set {set}: its services have not started yet"));
+            }
         }
         reasons
     }

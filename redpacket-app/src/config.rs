@@ -10,14 +10,14 @@ use redpacket_ledger::limits::MAX_BALANCE_FEN;
 use redpacket_packets::limits::{MAX_SHARE_FEN, MAX_SHARES, MIN_SHARE_FEN};
 use tercet_config::parse_member;
 use tercet_machine::FeatureLevel;
-use tercet_net::{ListenerFlags, ProxyNetwork, check_listeners};
+use tercet_net::{Listener, ListenerError, ListenerFlags, ProxyNetwork, check_listeners};
 use tercet_replica::RowStoreMemory;
 use tercet_telemetry::TelemetryArgs;
 
 use crate::access::admission::RequestRates;
 use crate::access::passkeys::PublicOrigin;
 use crate::access::programs::ProgramCredentials;
-use crate::keys::SessionKeys;
+use crate::keys::{SecretError, SessionKeys};
 use crate::limits::DEFAULT_PACKET_RETENTION_MS;
 use crate::pay::PacketLimits;
 use crate::tenpay::accounts::InitialLimits;
@@ -25,6 +25,23 @@ use crate::tenpay::accounts::InitialLimits;
 /// Default of `--user-rate`.
 const DEFAULT_USER_RATE: u32 = 20;
 const DAY_MS: u64 = 24 * 3_600_000;
+
+/// Why the settings of a node contradict each other, or are unsafe.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ConfigError {
+    /// The node with this number is not among its own members.
+    #[error("no --member names node {0} itself: add --member {0}=HOST:PORT")]
+    NotMember(u64),
+    /// Two members have the same number.
+    #[error("two --member flags have the same number; give each node its own")]
+    DuplicateMember,
+    /// No amount is within the limits of a share.
+    #[error("--min-share-fen is greater than --max-share-fen")]
+    MinShareAboveMax,
+    /// A listener must not bind to its address.
+    #[error(transparent)]
+    UnsafeListener(#[from] ListenerError),
+}
 
 /// Run a node of the payment server for red packets.
 #[derive(Clone, Debug, Parser)]
@@ -220,38 +237,33 @@ pub(crate) struct Secrets {
 }
 
 impl Config {
-    /// Checks flags that depend on each other. Returns the error for the operator.
-    #[must_use]
-    pub fn validation_error(&self) -> Option<String> {
+    /// Checks the flags that depend on each other.
+    pub fn validate(&self) -> Result<(), ConfigError> {
         let members = self.member_map();
         if !members.contains_key(&self.node) {
-            let node = self.node;
-            return Some(format!(
-                "no --member names node {node} itself: add --member {node}=HOST:PORT"
-            ));
+            return Err(ConfigError::NotMember(self.node));
         }
         if members.len() < self.members.len() {
-            return Some(
-                "two --member flags have the same number; give each node its own".to_owned(),
-            );
+            return Err(ConfigError::DuplicateMember);
         }
         if self.min_share_fen > self.max_share_fen {
-            return Some("--min-share-fen is greater than --max-share-fen".to_owned());
+            return Err(ConfigError::MinShareAboveMax);
         }
-        let listener =
-            |flag, address, allows_plain| tercet_net::Listener { flag, address, allows_plain };
-        let listeners = [listener("--grpc", self.grpc, false), listener("--http", self.http, true)];
+
+        let listeners = [
+            Listener { flag: "--grpc", address: self.grpc, allows_plain: false },
+            Listener { flag: "--http", address: self.http, allows_plain: true },
+        ];
         let flags = ListenerFlags {
             has_tls: self.tls.is_some(),
             is_plain: self.plain,
             local_only: if self.open_registration { &["--open-registration"] } else { &[] },
         };
-        check_listeners(&listeners, &flags).err()
+        Ok(check_listeners(&listeners, &flags)?)
     }
 
-    /// Reads the keys and credentials. `env_secret` is the value of `TERCET_SESSION_KEY`. An error
-    /// is a message for the operator.
-    pub(crate) fn secrets(&self, env_secret: Option<String>) -> Result<Secrets, String> {
+    /// Reads the keys and credentials. `env_secret` is the value of `TERCET_SESSION_KEY`.
+    pub(crate) fn secrets(&self, env_secret: Option<String>) -> Result<Secrets, SecretError> {
         let file = self.session_key_file.as_deref();
         let session_keys = SessionKeys::read(file, env_secret, self.open_registration)?;
         Ok(Secrets { session_keys, programs: ProgramCredentials::read(&self.program_keys)? })
@@ -268,13 +280,24 @@ impl Config {
 
     /// `--origin`, or its default.
     pub(crate) fn public_origin(&self) -> Option<PublicOrigin> {
+        if self.origin.is_some() {
+            return self.origin.clone();
+        }
+        if !self.is_http_local() {
+            return None;
+        }
+
         let scheme = if self.tls.is_some() { "https" } else { "http" };
-        let is_local = self.http.ip().is_loopback() && !self.plain;
-        let local = is_local.then(|| format!("{scheme}://localhost:{}", self.http.port()));
-        self.origin.clone().or_else(|| local?.parse().ok())
+        format!("{scheme}://localhost:{}", self.http.port()).parse().ok()
     }
 
-    /// Lifetime of a session.
+    /// Whether only browsers on this machine use the HTTP listener. With `--plain`, a listener on
+    /// loopback may be behind a proxy.
+    pub(crate) const fn is_http_local(&self) -> bool {
+        self.http.ip().is_loopback() && !self.plain
+    }
+
+    /// Lifetime of a session, in milliseconds.
     pub(crate) fn session_ms(&self) -> u64 {
         u64::from(self.session_days) * DAY_MS
     }
@@ -330,7 +353,8 @@ mod tests {
             (LOCAL_COMMAND_LINE, "--min-share-fen 9 --max-share-fen 9", None),
             (LOCAL_COMMAND_LINE, "--min-share-fen 9 --max-share-fen 8", Some("--min-share-fen")),
         ] {
-            let problem = parse(&format!("{line} {flags}")).validation_error();
+            let result = parse(&format!("{line} {flags}")).validate();
+            let problem = result.err().map(|error| error.to_string());
             assert_eq!(problem.is_some(), reason.is_some(), "{flags}: {problem:?}");
             assert!(problem.unwrap_or_default().contains(reason.unwrap_or_default()), "{flags}");
         }
@@ -349,8 +373,8 @@ mod tests {
         let without_open_registration =
             parse(&LOCAL_COMMAND_LINE.replace(" --open-registration", ""));
         assert_eq!(
-            (without_open_registration.user_rate(), without_open_registration.validation_error()),
-            (DEFAULT_USER_RATE, None)
+            (without_open_registration.user_rate(), without_open_registration.validate()),
+            (DEFAULT_USER_RATE, Ok(()))
         );
     }
 
@@ -369,7 +393,7 @@ mod tests {
             (reachable, reachable, "--tls d --plain", true),
         ] {
             let line = format!("{common} --grpc {grpc} --http {http} {flags}");
-            let problem = parse(&line).validation_error();
+            let problem = parse(&line).validate().err();
             assert_eq!(problem.is_none(), is_valid, "{line}: {problem:?}");
         }
         let command = <Config as clap::CommandFactory>::command();
@@ -381,7 +405,7 @@ mod tests {
         assert_eq!(
             flags,
             ["open-registration"],
-            "validation_error must check each flag that is only for local clusters"
+            "validate must check each flag that is only for local clusters"
         );
     }
 

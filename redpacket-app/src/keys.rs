@@ -14,7 +14,7 @@
 #[cfg(test)]
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use hmac::{Hmac, Mac as _};
@@ -28,6 +28,41 @@ pub(crate) const MIN_SECRET_BYTES: usize = 32;
 
 /// The block size of SHA-256.
 const BLOCK_BYTES: usize = 64;
+
+/// Why a session key or a program's credential cannot be used. The texts are for the operator.
+#[derive(Debug, thiserror::Error)]
+pub enum SecretError {
+    /// Neither a file nor the environment has a session key.
+    #[error(
+        "there is no session key: create one with `openssl rand -hex 32`, and give it to \
+         every node with --session-key-file or in the variable {SECRET_VARIABLE}"
+    )]
+    NoSessionKey,
+    /// The file cannot be read.
+    #[error("{file}: {source}")]
+    Unreadable { file: PathBuf, source: std::io::Error },
+    /// Other users may access the file. `mode` has its permission bits.
+    #[error(
+        "{file}: every user of this machine can read the secret (mode {mode:o}): run chmod 600 on it, and \
+         replace the secret"
+    )]
+    WorldReadable { file: PathBuf, mode: u32 },
+    /// The secret is too short. `origin` names its file or variable.
+    #[error(
+        "{origin}: the secret has {bytes} bytes, but needs at least {MIN_SECRET_BYTES}: create one with \
+         `openssl rand -hex 32`"
+    )]
+    TooShort { origin: String, bytes: usize },
+    /// A credential does not have the form `NAME.SECRET`.
+    #[error(
+        "{file}: a credential is the program's name, a dot and a secret, such as the output \
+         of `echo \"reports.$(openssl rand -hex 32)\"`"
+    )]
+    MalformedCredential { file: PathBuf },
+    /// An earlier file has a credential for the same program.
+    #[error("{file}: there are two credentials for the program {name:?}: use another name")]
+    DuplicateProgram { file: PathBuf, name: String },
+}
 
 /// A key for HMAC-SHA256.
 #[derive(Clone)]
@@ -108,11 +143,13 @@ impl DataKey {
     }
 }
 
-/// The data key, and whether the first session key had encrypted it.
+/// The decrypted data key.
 pub(crate) struct UnwrappedKey {
     pub(crate) key: DataKey,
+    /// Whether it was encrypted under the first session key.
     pub(crate) is_current: bool,
-    pub(crate) by: Fingerprint,
+    /// The session key under which it was encrypted.
+    pub(crate) wrapped_by: Fingerprint,
 }
 
 /// The public name of a session key.
@@ -136,32 +173,31 @@ impl SessionKeys {
     }
 
     /// Reads the keys from `file`, or else takes `env_secret`, the value of [`SECRET_VARIABLE`]. Commas
-    /// or line breaks separate them. With `--open-registration` they are optional. An error is a message
-    /// for the operator.
+    /// or line breaks separate them. With `--open-registration` they are optional. Errors:
+    /// `NoSessionKey`; as [`read_secret`] and [`check_secret`].
     pub(crate) fn read(
         file: Option<&Path>,
         env_secret: Option<String>,
         is_open_registration: bool,
-    ) -> Result<Self, String> {
-        let (text, source) = match (file, env_secret) {
+    ) -> Result<Self, SecretError> {
+        let (text, origin) = match (file, env_secret) {
             (Some(file), _) => (read_secret(file)?, file.display().to_string()),
             (None, Some(text)) => (text.trim().to_owned(), SECRET_VARIABLE.to_owned()),
             (None, None) if is_open_registration => return Ok(Self::new("", &[])),
-            (None, None) => {
-                return Err(format!(
-                    "there is no session key: create one with `openssl rand -hex 32`, and give it to \
-                     every node with --session-key-file or in the variable {SECRET_VARIABLE}"
-                ));
-            }
+            (None, None) => return Err(SecretError::NoSessionKey),
         };
+
         let secrets: Vec<&str> = text.split([',', '\n']).map(str::trim).collect();
-        secrets.iter().try_for_each(|secret| check_secret(secret, &source))?;
+        for secret in &secrets {
+            check_secret(secret, &origin)?;
+        }
+
         let (current, others) = secrets.split_first().expect("a split has at least one part");
         Ok(Self::new(current, others))
     }
 
-    /// Encrypts the data key under the first key, which replaces the key `retired`. The result is the nonce, the
-    /// AES-256-GCM, and `retired`.
+    /// Encrypts the data key under the first key, which replaces the key `retired`. The result consists of
+    /// the nonce, the AES-256-GCM ciphertext with its tag, and `retired`.
     pub(crate) fn wrap(&self, DataKey(key): DataKey, retired: Fingerprint) -> Bytes {
         let nonce: [u8; NONCE_LEN] = rand::random();
         let mut bytes = key.to_vec();
@@ -171,15 +207,17 @@ impl SessionKeys {
         [&nonce[..], &bytes, &retired].concat().into()
     }
 
-    /// Whether the first key is the one that was replaced last. A node that has missed that must not undo it.
+    /// Whether this node's first key is the one that was replaced last. A node that has missed a rotation
+    /// must not undo it.
     pub(crate) fn is_retired_in(&self, wrapped: &[u8]) -> bool {
         wrapped.ends_with(&fingerprint_of(&self.roots.current))
     }
 
-    /// Returns `None` if none of these keys has encrypted it.
+    /// Decrypts the data key. Returns `None` if none of these keys has encrypted it.
     pub(crate) fn unwrap(&self, wrapped: &[u8]) -> Option<UnwrappedKey> {
         let (wrapped, _) = wrapped.split_last_chunk::<{ size_of::<Fingerprint>() }>()?;
         let (nonce, ciphertext) = wrapped.split_first_chunk()?;
+
         self.roots.all().enumerate().find_map(|(position, root)| {
             let mut bytes = ciphertext.to_vec();
             let nonce = Nonce::assume_unique_for_key(*nonce);
@@ -187,7 +225,7 @@ impl SessionKeys {
             Some(UnwrappedKey {
                 key: DataKey(*key.first_chunk()?),
                 is_current: position == 0,
-                by: fingerprint_of(root),
+                wrapped_by: fingerprint_of(root),
             })
         })
     }
@@ -232,20 +270,17 @@ impl ClusterKeys {
     }
 }
 
-/// Reads a file with a secret, without surrounding white space. Returns a message for the operator
-/// if the file cannot be read or is world-readable.
-pub(crate) fn read_secret(file: &Path) -> Result<String, String> {
-    let failed = |error: std::io::Error| format!("{}: {error}", file.display());
-    let mode = std::fs::metadata(file).map_err(failed)?.permissions().mode() & 0o777;
+/// Reads a file with a secret, without surrounding white space. Errors: `Unreadable`, `WorldReadable`.
+pub(crate) fn read_secret(file: &Path) -> Result<String, SecretError> {
+    let unreadable = |source| SecretError::Unreadable { file: file.to_owned(), source };
+
+    let mode = std::fs::metadata(file).map_err(unreadable)?.permissions().mode() & 0o777;
     // The file may be group-readable: secrets are mounted that way for users other than root.
     if mode & 0o007 != 0 {
-        return Err(format!(
-            "{}: every user of this machine can read the secret (mode {mode:o}): run chmod 600 on it, and \
-             replace the secret",
-            file.display()
-        ));
+        return Err(SecretError::WorldReadable { file: file.to_owned(), mode });
     }
-    Ok(std::fs::read_to_string(file).map_err(failed)?.trim().to_owned())
+
+    Ok(std::fs::read_to_string(file).map_err(unreadable)?.trim().to_owned())
 }
 
 /// Writes a file with a secret that only its owner can read.
@@ -255,16 +290,12 @@ pub(crate) fn write_secret(file: &Path, text: &str) {
     std::fs::set_permissions(file, Permissions::from_mode(0o600)).expect("its mode is set");
 }
 
-/// Checks that a secret is long enough. `source` names its file or variable in the error message.
-pub(crate) fn check_secret(secret: &str, source: &str) -> Result<(), String> {
-    if secret.len() >= MIN_SECRET_BYTES {
-        return Ok(());
+/// Checks the length of a secret. `origin` names its file or variable. Errors: `TooShort`.
+pub(crate) fn check_secret(secret: &str, origin: &str) -> Result<(), SecretError> {
+    if secret.len() < MIN_SECRET_BYTES {
+        return Err(SecretError::TooShort { origin: origin.to_owned(), bytes: secret.len() });
     }
-    Err(format!(
-        "{source}: the secret has {} bytes, but needs at least {MIN_SECRET_BYTES}: create one with \
-         `openssl rand -hex 32`",
-        secret.len()
-    ))
+    Ok(())
 }
 
 #[cfg(test)]
@@ -314,7 +345,7 @@ mod tests {
         assert!(new.unwrap(&wrapped).is_none() && old.unwrap(&wrapped[1..]).is_none());
         let unwrapped = both.unwrap(&wrapped).expect("it has the old key");
         assert!(!unwrapped.is_current);
-        let wrapped = both.wrap(unwrapped.key, unwrapped.by);
+        let wrapped = both.wrap(unwrapped.key, unwrapped.wrapped_by);
         assert!(old.is_retired_in(&wrapped) && !both.is_retired_in(&wrapped));
         let unwrapped = new.unwrap(&wrapped).expect("the new key has wrapped it");
         assert!(unwrapped.is_current && unwrapped.key.0 == data_key.0);
@@ -333,6 +364,7 @@ mod tests {
         write_secret(&file, &format!("{valid_secret}\n"));
         let read = |file: Option<&Path>, env_secret: Option<&str>, is_open_registration| {
             SessionKeys::read(file, env_secret.map(str::to_owned), is_open_registration)
+                .map_err(|error| error.to_string())
                 .map(|keys| ClusterKeys::new(&keys, DataKey::random()).sessions.sign(&[]))
         };
         let expected = Ok(ClusterKeys::derived_from(valid_secret.as_bytes()).sessions.sign(&[]));

@@ -10,7 +10,7 @@
 //!  api      HTTP and gRPC: decode, call a system, encode
 //!  access   WeChat Access: sign-in, sessions, the waiting room
 //!  pay      WeChat Pay: passwords, risk, the payments of packets and orders
-//!  packet   Red Packet: chats, grabs, opens, and what phones are told
+//!  packet   Red Packet: chats, grabs, opens, and the events for phones
 //!  tenpay   Tenpay: accounts, credits and statements
 //!  sets     the shards of a set, and calls to other sets
 //! ```
@@ -46,6 +46,6 @@ mod shard;
 mod tenpay;
 mod tls_setup;
 
-pub use access::passkeys::PublicOrigin;
-pub use config::Config;
+pub use access::passkeys::{InvalidOrigin, PublicOrigin};
+pub use config::{Config, ConfigError};
 pub use node::{NodeError, run};

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use tercet_net::ConnectionTimeouts;
 
+const MIB: usize = 1024 * 1024;
+
 // Commands and reads of a shard.
 
 /// Timeout of a command with its retries.
@@ -36,7 +38,7 @@ pub(crate) const TIME_REFRESH_EVERY: Duration = Duration::from_secs(1);
 /// Timeout for refreshing the shard's time. A refresh fails if the shard accepts no commands, and
 /// the read then uses the old time.
 pub(crate) const TIME_REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
-const MIB: usize = 1024 * 1024;
+
 // Sets.
 
 /// How long a call waits for a set without a leader: longer than an election.
@@ -83,8 +85,8 @@ pub(crate) const MAX_BATCH_BYTES: usize = 2 * MIB;
 pub(crate) const IMMEDIATE_CREDIT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an open waits for the queue to confirm its credit.
 pub(crate) const QUEUE_CONFIRMATION_WAIT: Duration = Duration::from_millis(300);
-/// While a node has no time even for opens, a worker holds a credit back until it has been in the queue for this long. So a peak that does
-/// not end only delays credits.
+/// While a node is so overloaded that it throttles opens, a worker delays a credit until it has been in
+/// the queue for this long. So a peak that does not end delays credits, but does not stop them.
 pub(crate) const MAX_PEAK_PAUSE: Duration = Duration::from_secs(10);
 /// How long a worker waits until the user's set has a credit.
 pub(crate) const WORKER_DELIVERY_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -92,7 +94,7 @@ pub(crate) const WORKER_DELIVERY_TIMEOUT: Duration = Duration::from_millis(1500)
 pub(crate) const PENDING_INDEX_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Timeout for queueing a credit. After it, the sweep queues the credit.
 pub(crate) const QUEUE_SEND_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout of a worker for one credit. After it, the message is released and redelivered later.
+/// Timeout of a worker for one credit. After it, the worker nacks the message, which is redelivered later.
 pub(crate) const WORKER_CREDIT_TIMEOUT: Duration = Duration::from_secs(4);
 /// A packet that is not created within this time after its payment is created by a worker.
 pub(crate) const PACKET_CREATION_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -149,7 +151,7 @@ pub(crate) const RETRY_FIRST: Duration = Duration::from_millis(250);
 pub(crate) const RETRY_CAP: Duration = Duration::from_secs(10);
 /// Maximum number of messages in one send call.
 pub(crate) const MAX_SEND_MESSAGES: usize = 128;
-/// Messages that a queue may hold: enough to be limited by the disk only.
+/// Maximum number of messages in a queue: so many that only the disk limits it.
 pub(crate) const MAX_QUEUE_MESSAGES: u64 = 1_000_000_000;
 /// How long a queue keeps a message, in seconds: 15 days, the maximum of the queue server.
 pub(crate) const QUEUE_RETENTION_S: u32 = 1_296_000;
@@ -162,7 +164,7 @@ pub(crate) const MAX_WEBHOOKS_IN_FLIGHT: usize = 16;
 // The journal.
 
 /// Open streams of statements and journals on a node. This is below the stream limit of one gRPC
-/// connection, so that a connection with all of them still has room for other calls.
+/// connection, so that a connection with all of them can still make other calls.
 pub(crate) const MAX_STREAMS: usize = 3072;
 /// Memory that a reconciliation file takes while it is sent: one page of rows.
 pub(crate) const RECONCILIATION_FILE_BYTES: usize = 160 * 1024;
@@ -252,14 +254,15 @@ pub(crate) const RISK_BURST: Duration = Duration::from_secs(10);
 
 /// Above this delay of the run queues, fewer people may send a packet. DAGOR has 20 ms.
 pub(crate) const MAX_DELAY_FOR_SENDS: Duration = Duration::from_millis(15);
-/// Above this one, fewer may tap a packet or read a list. An open takes about five times the delay.
+/// Above this delay, fewer may tap a packet or read a list. An open takes about five times the delay.
 pub(crate) const MAX_DELAY_FOR_TAPS: Duration = Duration::from_millis(80);
-/// Whoever was let in for a packet can make further calls about it for this long, as long as the page retries.
+/// A user who was admitted for a packet can make further calls about it for this long. That is as long
+/// as the page retries.
 pub(crate) const PASS_LIFETIME: Duration = Duration::from_secs(60);
-/// A person in line is told to come back after at least and at most this time.
+/// Minimum and maximum retry-after time of a person in the waiting room.
 pub(crate) const MIN_LINE_RETRY_AFTER: Duration = Duration::from_millis(200);
 pub(crate) const MAX_LINE_RETRY_AFTER: Duration = Duration::from_secs(10);
-/// A person who has not come back for this long loses the place in line.
+/// A person who has not retried for this long loses the place in line.
 pub(crate) const PLACE_LIFETIME: Duration = Duration::from_secs(30);
 /// Requests of phones that are processed concurrently. Further ones are refused.
 pub(crate) const MAX_REQUESTS_IN_FLIGHT: usize = 1024;
@@ -280,20 +283,21 @@ pub(crate) const MAX_SUBSCRIBERS: usize = 20_000;
 pub(crate) const MAX_SUBSCRIBERS_PER_USER: usize = 4;
 /// Maximum number of streams of one user that were evicted and have not closed yet.
 pub(crate) const MAX_SUBSCRIBERS_CLOSING: usize = 4;
-/// The changes of this time are told together, in one write to each phone.
+/// Changes are batched for this time, and then sent in one write to each phone.
 pub(crate) const NOTIFY_EVERY: Duration = Duration::from_millis(50);
-/// If all phones need their whole state again, so many get it in that time.
+/// If all phones must reload their state, this many do so in each such interval.
 pub(crate) const MAX_RELOADS_AT_ONCE: usize = 50;
-/// Changes that a node has yet to tell. After more, every phone gets its whole state again.
-pub(crate) const MAX_UNTOLD_CHANGES: usize = 1 << 18;
-/// Updates that wait for a phone that does not read. After more, it gets its whole state instead.
+/// Changes that wait for the next batch. Beyond this number, the phones of the set reload their state.
+pub(crate) const MAX_PENDING_CHANGES: usize = 1 << 18;
+/// Updates that wait for a phone that does not read. Beyond this number, it reloads its state instead.
 pub(crate) const MAX_UNREAD_UPDATES: usize = 128;
-/// A stream follows so many shares that have not arrived, and checks this often why they wait.
+/// A stream watches this many shares that have not arrived, and checks their status this often.
 pub(crate) const MAX_WATCHED_SHARES: usize = 100;
 pub(crate) const SHARE_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// A stream sends a comment this often, so that the phone and proxies know that it is alive.
 pub(crate) const EVENT_KEEPALIVE_EVERY: Duration = Duration::from_secs(15);
-/// A stream ends after half to all of this time. The phone opens another one, and its session is checked again.
+/// A stream ends after a random time between half of this and all of it. The phone then opens another
+/// one, and its session is checked again.
 pub(crate) const EVENT_STREAM_LIFETIME: Duration = Duration::from_secs(600);
 /// Number of items of each list, newest first, in the state that is sent to a phone.
 pub(crate) const STATE_ITEMS: usize = 20;
@@ -348,9 +352,9 @@ pub(crate) const MAX_CUSTOMER_SHARE_BYTES: usize = 4 * 1024 * 1024;
 /// The same for all callers without credentials, and for each address.
 pub(crate) const MAX_ANONYMOUS_BYTES: usize = 32 * 1024 * 1024;
 pub(crate) const MAX_ANONYMOUS_SHARE_BYTES: usize = MAX_ANONYMOUS_BYTES / 16;
-/// What a call counts besides its headers and messages. This includes a response up to that size.
+/// The bytes that a call is charged besides its headers and messages. They cover a response up to that size.
 pub(crate) const CALL_BYTES: usize = 4 * 1024;
-/// What a header counts besides its name and value.
+/// The bytes that a header is charged besides its name and value.
 pub(crate) const HEADER_BYTES: usize = 128;
 /// Retry-after time of a call that is rejected because its body arrives too slowly or there is no
 /// memory for it.

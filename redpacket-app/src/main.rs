@@ -15,6 +15,7 @@ fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| word == "server") {
         return run_server(std::env::args_os().skip(2).collect());
     }
+
     let server = tercet_config::command::<Config>().display_order(0);
     let matches = redpacket_cli::command_line().subcommand(server).get_matches();
     redpacket_cli::run(&matches).unwrap_or_else(|error| error.exit())
@@ -25,16 +26,18 @@ fn main() -> ExitCode {
 async fn run_server(arguments: Vec<OsString>) -> ExitCode {
     // New files contain secrets and accounts: only their owner may read them.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
+
     let config = tercet_config::parse::<Config>("redpacket-app server", arguments);
     let config = config.unwrap_or_else(|error| error.exit());
     if config.check {
-        return tercet_config::report_check(config.validation_error());
+        return tercet_config::report_check(config.validate());
     }
 
     if let Err(error) = config.telemetry.start("redpacket-app", config.node) {
         tracing::error!(%error, "the node cannot start");
         return ExitCode::FAILURE;
     }
+
     match redpacket_app::run(config, Box::pin(stop_signal())).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

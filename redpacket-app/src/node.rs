@@ -4,7 +4,7 @@
 //! The node listens before it joins its shards, because nodes that start together elect their
 //! leaders over these connections. Until the services have started, the API answers "not applied".
 //!
-//! The phones' requests run on threads of their own, also those that another node passes on. So
+//! The phones' requests run on threads of their own, also those that another node forwards. So
 //! replication and the workers never queue behind them.
 
 use std::io;
@@ -15,24 +15,26 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use redpacket_packets::directory::DirectoryMachine;
 use tercet_admin::NodeKind;
-use tercet_backup::{BackupKeys, check_before_restore};
-use tercet_net::{ConnectionLimiter, Shutdown, TcpListener};
+use tercet_backup::{BackupError, BackupKeys, check_before_restore};
+use tercet_net::{Acceptor, ConnectionLimiter, Shutdown, TlsError};
 use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
     system_wall_clock,
 };
 use tercet_runtime::ClientThreads;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 
 use crate::access::data_key::{self, WrongSessionKey};
-use crate::api;
+use crate::access::programs::ProgramCredentials;
+use crate::api::grpc::{GrpcError, InvalidRiskAddress};
 use crate::api::health::{OpenedCell, OpenedNode};
 use crate::api::peers::PeerService;
+use crate::api::{self, Endpoint};
 use crate::app::{App, AppCell};
-use crate::config::Config;
+use crate::config::{Config, ConfigError};
 use crate::hosting::Host;
-use crate::keys::{self, ClusterKeys, SessionKeys};
+use crate::keys::{self, ClusterKeys, SecretError, SessionKeys};
 use crate::limits::MAX_CONNECTIONS;
 use crate::restore::restore;
 use crate::sets::{SHARDS_PER_SET, Sets};
@@ -42,9 +44,27 @@ use crate::tls_setup::TlsSetup;
 /// Why a node failed to start, or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The flags, keys or certificates are invalid.
-    #[error("{0}")]
-    Config(String),
+    /// The flags contradict each other.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The token for metrics is invalid.
+    #[error(transparent)]
+    MetricsToken(#[from] tercet_telemetry::ShortMetricsToken),
+    /// The certificates cannot be used.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// The file of `--backup-key` cannot be used.
+    #[error(transparent)]
+    BackupKey(BackupError),
+    /// A session key or a program's credential cannot be used.
+    #[error(transparent)]
+    Secret(#[from] SecretError),
+    /// No session key of this node decrypts the cluster's data key.
+    #[error(transparent)]
+    WrongSessionKey(#[from] WrongSessionKey),
+    /// The address of the risk system is invalid.
+    #[error(transparent)]
+    RiskAddress(#[from] InvalidRiskAddress),
     /// The node cannot listen on an address.
     #[error("cannot listen on {address}: {error}")]
     Listen {
@@ -64,15 +84,33 @@ pub enum NodeError {
     Queue(#[from] tercet_client::Error),
     /// The gRPC or HTTP server stopped unexpectedly.
     #[error("a server has stopped: {0}")]
-    Server(String),
+    Server(#[from] ServerExit),
     /// A write or an fsync has failed. The process must end at once, without a clean stop.
     #[error("disk failure: the last writes may not be on disk: {0}")]
     DiskFailure(String),
 }
 
-impl From<WrongSessionKey> for NodeError {
-    fn from(error: WrongSessionKey) -> Self {
-        Self::Config(error.to_string())
+/// How the gRPC or HTTP server has ended.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerExit {
+    /// It has returned although the node was not stopping.
+    #[error("it exited without an error")]
+    Returned,
+    /// The gRPC server has failed.
+    #[error(transparent)]
+    Grpc(GrpcError),
+    /// Its task has panicked, or was cancelled.
+    #[error(transparent)]
+    Task(JoinError),
+}
+
+impl ServerExit {
+    fn of(exit: Result<Result<(), GrpcError>, JoinError>) -> Self {
+        match exit {
+            Ok(Ok(())) => Self::Returned,
+            Ok(Err(error)) => Self::Grpc(error),
+            Err(error) => Self::Task(error),
+        }
     }
 }
 
@@ -84,6 +122,12 @@ impl NodeError {
         match self {
             Self::DiskFailure(_) => 70,
             Self::Config(_)
+            | Self::MetricsToken(_)
+            | Self::Tls(_)
+            | Self::BackupKey(_)
+            | Self::Secret(_)
+            | Self::WrongSessionKey(_)
+            | Self::RiskAddress(_)
             | Self::Listen { .. }
             | Self::Threads(_)
             | Self::RaftNode(_)
@@ -101,35 +145,30 @@ pub fn run(
     stop: LocalBoxFuture<'static, ()>,
 ) -> LocalBoxFuture<'static, Result<(), NodeError>> {
     Box::pin(async move {
-        if let Some(problem) = config.validation_error() {
-            return Err(NodeError::Config(problem));
-        }
-
+        config.validate()?;
         serve(config, stop).await
     })
 }
 
 async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<(), NodeError> {
     let env_secret = std::env::var(keys::SECRET_VARIABLE).ok();
-    let secrets = config.secrets(env_secret).map_err(NodeError::Config)?;
-    let metrics_access = tercet_telemetry::MetricsAccess::from_env(config.open_registration)
-        .map_err(NodeError::Config)?;
-    let tls = TlsSetup::new(&config).map_err(|error| NodeError::Config(error.to_string()))?;
+    let secrets = config.secrets(env_secret)?;
+    let metrics_access = tercet_telemetry::MetricsAccess::from_env(config.open_registration)?;
+    let tls = TlsSetup::new(&config)?;
     tercet_runtime::spawn(tls.identity.clone().watch());
-    // The directory, and at first at most all sets.
-    let shards = 1 + 2 * usize::from(config.sets);
-    let reserved = tercet_replica::limits::reserved_descriptors(shards);
-    let limiter = ConnectionLimiter::new(MAX_CONNECTIONS, reserved);
+
+    let limiter = connection_limiter(&config);
     let shutdown = Shutdown::default();
-    let backup_keys = BackupKeys::read(config.backup_key.as_deref())
-        .map_err(|error| NodeError::Config(error.to_string()))?;
+
+    let backup_keys =
+        BackupKeys::read(config.backup_key.as_deref()).map_err(NodeError::BackupKey)?;
     let replica = Arc::new(open_replica(&config, &tls, &backup_keys).await?);
     if tercet_telemetry::is_tracing() {
         replica.watch_fsyncs();
     }
+
     let app_cell = AppCell::default();
     let opened_cell = OpenedCell::default();
-
     let phone_threads = Arc::new(ClientThreads::start().map_err(NodeError::Threads)?);
     let peers = PeerService::start(
         &replica,
@@ -138,15 +177,14 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
         &phone_threads,
         shutdown.clone(),
     );
-    let grpc = listen(config.grpc)?;
-    let http = listen(config.http)?;
-    // A listener on loopback refuses requests for other host names, which a foreign web page could
-    // send. With `--plain` it may be behind a proxy, and then such requests are valid.
-    let is_local = config.http.ip().is_loopback() && !config.plain;
+
+    let grpc = listen(config.grpc, &tls.grpc, &limiter, &shutdown)?;
+    let http = listen(config.http, &tls.http, &limiter, &shutdown)?;
+
+    // A local listener refuses requests for other host names, which a foreign web page could send.
     let mut http = phone_threads.spawn(api::http::serve(
-        (http, is_local),
-        tls.http.clone(),
-        (limiter.clone(), shutdown.clone()),
+        http,
+        config.is_http_local(),
         Arc::clone(&app_cell),
         metrics_access,
     ));
@@ -155,33 +193,27 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
     if let Some(backup) = &config.restore {
         restore(&replica, backup, &backup_keys, &config).await?;
     }
+
+    // The published key of local clusters proves nothing.
+    let backup_keys = if config.backup_key.is_some() { backup_keys } else { BackupKeys::default() };
     let mut grpc = tercet_runtime::spawn(api::grpc::serve(
-        (grpc, tls.grpc.clone()),
-        (limiter, shutdown.clone()),
+        grpc,
         replica.service(),
         Arc::clone(&app_cell),
         Arc::clone(&opened_cell),
-        // The published key of local clusters proves nothing.
-        config.backup_key.as_ref().map(|_| backup_keys).unwrap_or_default(),
+        backup_keys,
     ));
 
-    let (directory, host, keys) = tokio::select! {
-        opened = open_shards(&config, &replica, &secrets.session_keys, (&opened_cell, &tls)) => opened?,
+    let OpenedShards { directory, host, keys } = tokio::select! {
+        opened = open_shards(&config, &replica, &secrets.session_keys, &opened_cell, &tls) => opened?,
         () = &mut stop => {
             replica.stop().await;
             return Ok(());
         }
         reason = replica.failed() => return Err(NodeError::DiskFailure(reason)),
     };
-    let sets = Sets::new(Arc::clone(&replica), Arc::clone(&directory));
-    let risk_client = config
-        .risk
-        .as_deref()
-        .map(|address| api::grpc::risk_client(address, &tls.identity.connector()));
-    let risk_client = risk_client.transpose().map_err(NodeError::Config)?;
-    let credentials = (keys, secrets.programs);
-    let app = App::new(&config, Arc::clone(&replica), sets, tls.clone(), credentials, risk_client)?;
-    let app = Arc::new(app);
+
+    let app = new_app(&config, &replica, &directory, &tls, keys, secrets.programs)?;
     let notifier =
         phone_threads.spawn(Arc::clone(&app.red_packet.notifier).run(Arc::clone(&app.sets)));
 
@@ -198,20 +230,14 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
         () = stop => Ok(()),
         never = &mut monitor => match never {},
         error = data_key::maintain(&directory, &secrets.session_keys) => Err(error.into()),
-        exit = &mut grpc => Err(server_error(exit)),
-        exit = &mut http => Err(server_error(exit)),
+        exit = &mut grpc => Err(ServerExit::of(exit).into()),
+        exit = &mut http => Err(ServerExit::of(exit.map(Ok)).into()),
         reason = replica.failed() => return Err(NodeError::DiskFailure(reason)),
     };
     drop(monitor);
 
-    let finish_calls = async {
-        shutdown.announce(Duration::from_millis(config.shutdown_delay_ms)).await;
-        shutdown.close().await;
-    };
-    tokio::select! {
-        () = finish_calls => {}
-        reason = replica.failed() => return Err(NodeError::DiskFailure(reason)),
-    }
+    finish_calls(&shutdown, &replica, Duration::from_millis(config.shutdown_delay_ms)).await?;
+
     stop_sender.send_replace(true);
     hosting.join_all().await;
     drop(peers);
@@ -220,6 +246,31 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
     http.abort();
     notifier.abort();
     result
+}
+
+/// Limits the connections, so that the shards have enough file descriptors.
+fn connection_limiter(config: &Config) -> ConnectionLimiter {
+    // The directory, and at first at most all sets.
+    let shards = 1 + 2 * usize::from(config.sets);
+    let reserved = tercet_replica::limits::reserved_descriptors(shards);
+    ConnectionLimiter::new(MAX_CONNECTIONS, reserved)
+}
+
+/// Announces the shutdown, and after `delay` waits for the calls in flight. Errors: `DiskFailure`.
+async fn finish_calls(
+    shutdown: &Shutdown,
+    replica: &RaftNode,
+    delay: Duration,
+) -> Result<(), NodeError> {
+    let finished = async {
+        shutdown.announce(delay).await;
+        shutdown.close().await;
+    };
+
+    tokio::select! {
+        () = finished => Ok(()),
+        reason = replica.failed() => Err(NodeError::DiskFailure(reason)),
+    }
 }
 
 /// Checks the backup of `--restore`, and opens the data directory.
@@ -234,6 +285,7 @@ async fn open_replica(
             .await
             .map_err(|error| StartError::Backup(error.to_string()))?;
     }
+
     let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
     let replica_config = RaftNodeConfig {
         node: config.node,
@@ -251,9 +303,48 @@ async fn open_replica(
     Ok(RaftNode::open_on(volume, replica_config)?.with_row_store_memory(config.row_store_mib))
 }
 
-fn listen(address: SocketAddr) -> Result<TcpListener, NodeError> {
-    tercet_net::listen(address)
-        .map_err(|error| NodeError::Listen { address: address.to_string(), error })
+fn listen(
+    address: SocketAddr,
+    acceptor: &Acceptor,
+    limiter: &ConnectionLimiter,
+    shutdown: &Shutdown,
+) -> Result<Endpoint, NodeError> {
+    let listener = tercet_net::listen(address)
+        .map_err(|error| NodeError::Listen { address: address.to_string(), error })?;
+
+    Ok(Endpoint {
+        listener,
+        acceptor: acceptor.clone(),
+        limiter: limiter.clone(),
+        shutdown: shutdown.clone(),
+    })
+}
+
+/// Creates the node's services. Errors: `RiskAddress`, `Queue`.
+fn new_app(
+    config: &Config,
+    replica: &Arc<RaftNode>,
+    directory: &Arc<Shard<DirectoryMachine>>,
+    tls: &TlsSetup,
+    keys: ClusterKeys,
+    programs: ProgramCredentials,
+) -> Result<Arc<App>, NodeError> {
+    let sets = Sets::new(Arc::clone(replica), Arc::clone(directory));
+    let risk_client = match &config.risk {
+        Some(address) => Some(api::grpc::risk_client(address, &tls.identity.connector())?),
+        None => None,
+    };
+
+    let app =
+        App::new(config, Arc::clone(replica), sets, tls.clone(), keys, programs, risk_client)?;
+    Ok(Arc::new(app))
+}
+
+/// What a node needs before its services can start.
+struct OpenedShards {
+    directory: Arc<Shard<DirectoryMachine>>,
+    host: Host,
+    keys: ClusterKeys,
 }
 
 /// Opens the directory and the stored replicas, and reads the data key.
@@ -261,25 +352,20 @@ async fn open_shards(
     config: &Config,
     replica: &Arc<RaftNode>,
     session_keys: &SessionKeys,
-    (opened, tls): (&OpenedCell, &TlsSetup),
-) -> Result<(Arc<Shard<DirectoryMachine>>, Host, ClusterKeys), NodeError> {
+    opened: &OpenedCell,
+    tls: &TlsSetup,
+) -> Result<OpenedShards, NodeError> {
     let directory = replica.open_directory(config.sets.into(), config.replicas).await?;
     let directory = Arc::new(Shard::new(directory, replica.recent_fsyncs()));
     let host = Host::open(replica).await?;
     replica.start_serving();
+
     opened.get_or_init(|| OpenedNode {
         replica: Arc::clone(replica),
         identity: tls.identity.clone(),
     });
+
     let data_key = data_key::load(&directory, session_keys).await?;
     replica.reclaim_leadership();
-    Ok((directory, host, ClusterKeys::new(session_keys, data_key)))
-}
-
-fn server_error(exit: Result<Result<(), String>, tokio::task::JoinError>) -> NodeError {
-    NodeError::Server(match exit {
-        Ok(Ok(())) => "it exited without an error".to_owned(),
-        Ok(Err(reason)) => reason,
-        Err(error) => error.to_string(),
-    })
+    Ok(OpenedShards { directory, host, keys: ClusterKeys::new(session_keys, data_key) })
 }

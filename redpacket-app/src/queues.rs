@@ -48,6 +48,7 @@ pub(crate) const DEAD_WEBHOOKS: &str = "webhooks-dead";
 
 /// The queue's refusal of a subscription whose name is taken.
 const SUBSCRIPTION_EXISTS: u16 = 56;
+/// The age of the oldest credit while the queue has not answered.
 const UNKNOWN_AGE: u64 = u64::MAX;
 const CREATE_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How often [`Queues::watch`] asks the queue, and how long it waits. An election takes less.
@@ -70,7 +71,7 @@ impl QueuedCredit {
     }
 }
 
-/// A client of the queue cluster. `key_file` holds its key pair. Fails if an address or that file
+/// A client of the queue cluster. `key_file` contains its key pair. Fails if an address or that file
 /// is invalid.
 pub(crate) fn connect(
     nodes: &[String],
@@ -101,8 +102,10 @@ pub(crate) struct Queues {
 impl Queues {
     /// Must be called within a runtime.
     pub(crate) fn new(client: Client, set: SetId) -> Self {
-        let (producer, queue) = (client.with_timeout(QUEUE_SEND_TIMEOUT), name_in(set, CREDITS));
-        let credits = Producer::new(&producer, &queue, ProducerConfig::default());
+        let producer_client = client.with_timeout(QUEUE_SEND_TIMEOUT);
+        let credits =
+            Producer::new(&producer_client, &name_in(set, CREDITS), ProducerConfig::default());
+
         Self {
             client,
             set,
@@ -121,14 +124,17 @@ impl Queues {
             loop {
                 let reply = client.get_queue(&self.name(CREDITS)).await;
                 let is_answer = matches!(reply, Ok(_) | Err(Error::Refused { .. }));
+
                 self.is_unanswered.store(!is_answer, Ordering::Relaxed);
                 self.oldest_credit_ms.store(oldest_age_ms(&reply), Ordering::Relaxed);
                 if let Ok(reply) = reply {
                     self.compare_backups(own.as_ref(), &reply);
                 }
+
                 tokio::time::sleep(if is_answer { WATCH_INTERVAL } else { RETRY_FIRST }).await;
             }
         };
+
         tokio::select! {
             () = ask => {}
             _ = stop.wait_for(|stopped| *stopped) => {}
@@ -137,11 +143,13 @@ impl Queues {
 
     fn compare_backups(&self, own: Option<&Restoration>, reply: &GetQueueReply) {
         let of_queue = Restoration::parse(&reply.restored_from);
-        // This server was added after the queue had been restored.
-        let is_newer =
-            own.is_none() && of_queue.as_ref().is_some_and(|it| reply.created_ms > it.at_ms);
+        // A payment server that was added after the queue had been restored has no backup to match.
+        let is_newer = own.is_none()
+            && of_queue.as_ref().is_some_and(|restoration| reply.created_ms > restoration.at_ms);
         let differs = !is_newer && Restoration::conflict(own, of_queue.as_ref(), reply.now_ms);
-        if !self.has_other_backup.swap(differs, Ordering::Relaxed) && differs {
+
+        let differed_before = self.has_other_backup.swap(differs, Ordering::Relaxed);
+        if differs && !differed_before {
             tracing::error!(
                 "the queue and the payment server were not restored from the same backup: no money is \
                  wrong, but webhooks may be missing, or name payments that this ledger does not have"
@@ -159,7 +167,7 @@ impl Queues {
         self.is_unanswered.load(Ordering::Relaxed)
     }
 
-    /// The age of the oldest message in the queue of the credits, which is 0 if there is none. It is
+    /// The age in milliseconds of the oldest message in the queue of the credits, or 0 if there is none. It is
     /// `u64::MAX` if the queue has not answered since the last call.
     pub(crate) fn take_oldest_credit_ms(&self) -> u64 {
         self.oldest_credit_ms.swap(UNKNOWN_AGE, Ordering::Relaxed)
@@ -191,6 +199,7 @@ impl Queues {
             max_messages: Some(MAX_QUEUE_MESSAGES),
             ..QueueAttributes::default()
         };
+
         match self.client.create_queue(queue, attributes).await {
             // The refusal may mean that the queue exists already. Then reset its retention, because
             // a shorter one could drop a credit.
@@ -225,12 +234,12 @@ impl Queues {
         routing_key: &str,
         bodies: Vec<Bytes>,
     ) -> Result<(), Error> {
-        let publication = |body| NewPublication {
+        let publications = bodies.into_iter().map(|body| NewPublication {
             body,
             routing_key: routing_key.to_owned(),
             ..NewPublication::default()
-        };
-        self.client.publish(topic, bodies.into_iter().map(publication).collect()).await.map(|_| ())
+        });
+        self.client.publish(topic, publications.collect()).await.map(|_| ())
     }
 
     /// Publishes JSON with these further headers. Errors: as [`Self::publish`].
@@ -265,9 +274,11 @@ impl Queues {
             dead_letter_queue: self.name(DEAD_WEBHOOKS),
             ..settings
         };
+
         self.create_topic(topic).await?;
         // The background task that creates this queue may not be done yet.
         self.try_create_queue(&self.name(DEAD_WEBHOOKS)).await?;
+
         match self.client.subscribe(topic, name, subscription.clone()).await {
             Err(Error::Refused { number: SUBSCRIPTION_EXISTS, .. }) => {
                 let change = SubscriptionChange {
@@ -318,9 +329,8 @@ impl Queues {
     pub(crate) async fn send_suspended(&self, numbers: &[JournalNumber]) -> Result<(), Error> {
         let client = self.client.with_timeout(QUEUE_SEND_TIMEOUT);
         for chunk in numbers.chunks(MAX_SEND_MESSAGES) {
-            client
-                .send(&self.name(CREDITS), chunk.iter().copied().map(suspended_message).collect())
-                .await?;
+            let messages = chunk.iter().copied().map(suspended_message);
+            client.send(&self.name(CREDITS), messages.collect()).await?;
         }
         Ok(())
     }
@@ -328,9 +338,8 @@ impl Queues {
     /// Queues outbox records of paid packets.
     pub(crate) async fn send_paid_packets(&self, records: Vec<Bytes>) -> Result<(), Error> {
         for chunk in records.chunks(MAX_SEND_MESSAGES) {
-            self.client
-                .send(&self.name(PACKET_PAID), chunk.iter().cloned().map(message).collect())
-                .await?;
+            let messages = chunk.iter().cloned().map(message);
+            self.client.send(&self.name(PACKET_PAID), messages.collect()).await?;
         }
         Ok(())
     }
@@ -352,7 +361,8 @@ fn oldest_age_ms(reply: &Result<GetQueueReply, Error>) -> u64 {
         Ok(queue) if queue.oldest_unconsumed_ms > 0 => {
             queue.now_ms.saturating_sub(queue.oldest_unconsumed_ms)
         }
-        // The queue is empty; or it is missing, as after its shard was abandoned, or this node may not use it.
+        // The queue is empty. Or it is missing, as after its shard was abandoned, or this node may not
+        // use it.
         Ok(_) | Err(Error::Refused { .. }) => 0,
         Err(_) => UNKNOWN_AGE,
     }

@@ -29,11 +29,14 @@ pub(crate) async fn restore(
         tracing::info!("ignoring --restore: this node was already restored");
         return Ok(());
     }
+
     let backup = Backup::open(name, keys).await.map_err(invalid)?;
     let shards = backup.shards_of(NodeKind::App).map_err(invalid)?;
     let shards: Vec<ShardBackup> =
         shards.into_iter().map(|shard| shard_backup(&backup, shard)).collect();
     replica.restore(&backup.id(), &shards, config.replicas).await?;
+
+    // To operators, a suspended cluster is "held", and activating it is a "release".
     tracing::info!(%backup, "restored; the cluster is held until: tercet cluster release");
     Ok(())
 }
@@ -45,6 +48,7 @@ fn shard_backup(backup: &Backup, shard: &BackupShard) -> ShardBackup {
         id if is_packet_shard(id) => RestoreHooks::of::<PacketsMachine>(),
         _ => RestoreHooks::of::<LedgerMachine>(),
     };
+
     ShardBackup {
         shard: ShardId(shard.shard),
         is_behind: shard.is_behind,

@@ -17,6 +17,8 @@ use crate::limits::{MAX_RETRY_BURST, RETRIES_PER_REPLY, RETRIES_PER_S};
 
 /// Tokens are counted in thousandths, so that each millisecond adds a whole number of them.
 const MILLITOKENS_PER_RETRY: u64 = 1000;
+/// The capacity of the bucket.
+const MAX_MILLITOKENS: u64 = MAX_RETRY_BURST * MILLITOKENS_PER_RETRY;
 
 #[derive(Clone, Copy, Debug)]
 struct Tokens {
@@ -31,35 +33,33 @@ pub(crate) struct RetryBudget(Mutex<Tokens>);
 impl RetryBudget {
     /// A full budget.
     pub(crate) fn new(now: Instant) -> Self {
-        Self(Mutex::new(Tokens {
-            millitokens: MAX_RETRY_BURST * MILLITOKENS_PER_RETRY,
-            updated: now,
-        }))
+        Self(Mutex::new(Tokens { millitokens: MAX_MILLITOKENS, updated: now }))
     }
 
     /// Takes a token, if there is one.
     pub(crate) fn withdraw(&self, now: Instant) -> bool {
         let mut tokens = self.0.lock();
+
         let elapsed = now.saturating_duration_since(tokens.updated);
         let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
-        let millitokens = tokens
-            .millitokens
-            .saturating_add(elapsed_ms.saturating_mul(RETRIES_PER_S))
-            .min(MAX_RETRY_BURST * MILLITOKENS_PER_RETRY);
-        let remaining = millitokens.checked_sub(MILLITOKENS_PER_RETRY);
+        let refill = elapsed_ms.saturating_mul(RETRIES_PER_S);
+        tokens.millitokens = tokens.millitokens.saturating_add(refill).min(MAX_MILLITOKENS);
         // The fraction of a millisecond stays for the next call. Otherwise calls that are less than
         // a millisecond apart would never add a token.
-        let updated = tokens.updated + Duration::from_millis(elapsed_ms);
-        *tokens = Tokens { millitokens: remaining.unwrap_or(millitokens), updated };
-        remaining.is_some()
+        tokens.updated += Duration::from_millis(elapsed_ms);
+
+        if tokens.millitokens < MILLITOKENS_PER_RETRY {
+            return false;
+        }
+        tokens.millitokens -= MILLITOKENS_PER_RETRY;
+        true
     }
 
     /// Adds the tokens for a reply.
     pub(crate) fn deposit(&self) {
         let mut tokens = self.0.lock();
-        let millitokens =
-            tokens.millitokens.saturating_add(RETRIES_PER_REPLY * MILLITOKENS_PER_RETRY);
-        tokens.millitokens = millitokens.min(MAX_RETRY_BURST * MILLITOKENS_PER_RETRY);
+        let millitokens = tokens.millitokens + RETRIES_PER_REPLY * MILLITOKENS_PER_RETRY;
+        tokens.millitokens = millitokens.min(MAX_MILLITOKENS);
     }
 }
 

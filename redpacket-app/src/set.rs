@@ -11,6 +11,7 @@ use crate::queues::Queues;
 use crate::sets::{Services, SetShards};
 use crate::tenpay::Tenpay;
 
+/// The services of one set on this node.
 pub(crate) struct Set {
     pub(crate) shards: Arc<SetShards>,
     pub(crate) queues: Queues,
@@ -35,7 +36,7 @@ impl Set {
         Self { shards, queues, access, pay, red_packet, tenpay, auditor }
     }
 
-    /// What requests and calls from other sets can ask for.
+    /// The services that requests, and calls from other sets, can look up.
     pub(crate) fn services(self: &Arc<Self>) -> Services {
         Services::default()
             .with(self)

@@ -26,8 +26,9 @@ use redpacket_ledger::LedgerMachine;
 use redpacket_packets::PacketsMachine;
 use redpacket_packets::directory::{DirectoryCommand, DirectoryMachine};
 use redpacket_packets::limits::MAX_NAME_BYTES;
-use tercet_machine::ShardId;
-use tercet_machine::{LoadError, Machine, RequestId, RowSource, TimestampMs};
+use tercet_machine::{
+    LoadError, Machine, OutboxStatus, RequestId, RowSource, ShardId, TimestampMs,
+};
 use tercet_monitoring::Proposal;
 use tercet_replica::{Applied, Fsyncs, RaftGroup, Urgency, View};
 use tokio::sync::{Mutex, Semaphore, watch};
@@ -104,7 +105,7 @@ pub(crate) struct Shard<M: Machine> {
     time_refreshed_at: Mutex<Option<Instant>>,
     /// The shard is stalled while this is its last applied index. See [`Self::unless_stalled`].
     stalled_at: AtomicU64,
-    /// Has one permit, for the background work that tries a stalled shard.
+    /// Has one permit, for the one background task that may probe a stalled shard.
     probe: Semaphore,
     /// For each target of the outbox, the oldest record when a wait for it last timed out.
     stalled_deliveries: parking_lot::Mutex<BTreeMap<ShardId, u64>>,
@@ -136,26 +137,40 @@ impl<M: AppMachine> Shard<M> {
         &self,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
-        let stalled = || Failure::Unknown(format!("shard {} does not commit", self.raft.id().0));
-        let (mut work, applied) = (Box::pin(work), self.raft.applied_index());
+        let mut work = Box::pin(work);
+        let applied = self.raft.applied_index();
+
         loop {
             let index = *applied.borrow();
             let is_stalled = self.stalled_at.load(Ordering::Relaxed) == index;
-            let probe = is_stalled.then(|| self.probe.try_acquire());
-            let _probe = probe.transpose().map_err(|_| stalled())?;
+            let _probe_permit = if is_stalled {
+                Some(self.probe.try_acquire().map_err(|_| self.stalled_failure())?)
+            } else {
+                None
+            };
+
             if let Ok(result) = timeout(STALLED_AFTER, &mut work).await {
                 return result;
             }
+
+            // A shard that has applied something meanwhile is only slow, so the wait goes on.
             if *applied.borrow() == index {
                 self.stalled_at.store(index, Ordering::Relaxed);
-                return Err(stalled());
+                return Err(self.stalled_failure());
             }
         }
     }
 
+    fn stalled_failure(&self) -> Failure {
+        Failure::Unknown(format!("shard {} does not commit", self.raft.id().0))
+    }
+
     /// Proposes a command to the leader, and retries it until there is a reply, `timeout` has
-    /// passed, or the shard has been down for longer than an election takes. A refusal by the state machine is part of the reply, not an error. An oversized
-    /// command is refused with an error, and never reaches the log.
+    /// passed, or the shard has been down for longer than an election takes.
+    ///
+    /// A refusal by the state machine is part of the reply, not an error. An oversized command is
+    /// refused with an error, and never reaches the log. Errors: `Unknown` if any attempt may have
+    /// been committed, and otherwise `NotApplied`.
     pub(crate) async fn propose(
         &self,
         command: &M::Command,
@@ -172,8 +187,10 @@ impl<M: AppMachine> Shard<M> {
         timeout: Duration,
     ) -> Result<Applied<M::Reply>, Failure> {
         M::check_sizes(command)?;
+
         let began = std::time::Instant::now();
         let applied = self.propose_with_retries(urgency, command, timeout).await;
+
         let index = applied.as_ref().ok().map(|applied| applied.commit.index);
         Proposal { shard: self.raft.id(), index, began, fsyncs: &self.fsyncs }.record();
         applied
@@ -187,6 +204,7 @@ impl<M: AppMachine> Shard<M> {
     ) -> Result<Applied<M::Reply>, Failure> {
         let deadline = Instant::now() + timeout;
         let mut may_have_happened = false;
+
         loop {
             let time_left = deadline.saturating_duration_since(Instant::now());
             let attempt_timeout = time_left.min(ATTEMPT_TIMEOUT);
@@ -247,11 +265,13 @@ impl<M: AppMachine> Shard<M> {
         if self.raft.is_leader() {
             return;
         }
+
         let mut refreshed = self.time_refreshed_at.lock().await;
         if refreshed.is_some_and(|at| at.elapsed() <= TIME_REFRESH_EVERY) {
             return;
         }
         *refreshed = Some(Instant::now());
+
         let command = M::time_command();
         let proposed =
             self.raft.propose_via_leader(RequestId::NONE, &command, TIME_REFRESH_TIMEOUT).await;
@@ -309,16 +329,22 @@ impl<M: AppMachine> Shard<M> {
         self.catch_up_unless(|| false).await
     }
 
-    /// As [`Self::catch_up`], unless `is_enough` holds when the requests of earlier reads have ended.
+    /// As [`Self::catch_up`], but sends no request if `is_enough` returns true once the requests of
+    /// earlier reads have ended.
     async fn catch_up_unless(&self, is_enough: impl Fn() -> bool) -> Result<(), Failure> {
         let read_number = self.reads_begun.fetch_add(1, Ordering::SeqCst) + 1;
+
         let mut covered =
             timeout(READ_TIMEOUT, self.reads_covered.lock()).await.map_err(|_| behind_leader())?;
         if *covered >= read_number || is_enough() {
             return Ok(());
         }
-        let (last_covered_read, began) = (self.reads_begun.load(Ordering::SeqCst), Instant::now());
+
+        // This request also covers the reads that have begun while this one waited for the lock.
+        let last_covered_read = self.reads_begun.load(Ordering::SeqCst);
+        let began = Instant::now();
         self.raft.read_via_leader(READ_TIMEOUT, |_| ()).await?;
+
         *covered = last_covered_read;
         *self.caught_up_at.lock() = Some(began);
         Ok(())
@@ -335,26 +361,28 @@ impl<M: AppMachine> Shard<M> {
         }
     }
 
-    /// Waits until `target` has applied what the outbox had for it after the entry at `index`.
-    /// Returns false after `max_wait`, and at once while that stream has not moved since then.
+    /// Waits until `target` has applied the records that the outbox had for it after the entry at
+    /// `index`. Returns false after `max_wait`. Once a wait has timed out, later calls return false
+    /// at once until the target has made progress.
     pub(crate) async fn wait_delivered(
         &self,
         index: u64,
         target: ShardId,
         max_wait: Duration,
     ) -> bool {
-        let stream =
-            || self.raft.outbox_status().into_iter().find(|stream| stream.target.shard == target);
         let mut applied = self.raft.applied_index();
         if self.wait_applied(index).await.is_err() {
             return false;
         }
-        let Some(before) = stream() else { return true };
+
+        let Some(before) = self.outbox_stream_to(target) else { return true };
         if self.stalled_deliveries.lock().get(&target) == Some(&before.first) {
             return false;
         }
+
         let delivered = async {
-            while stream().is_some_and(|now| now.first < before.first + before.waiting) {
+            let end = before.first + before.waiting;
+            while self.outbox_stream_to(target).is_some_and(|now| now.first < end) {
                 applied.changed().await.ok()?;
             }
             Some(())
@@ -364,6 +392,11 @@ impl<M: AppMachine> Shard<M> {
             self.stalled_deliveries.lock().insert(target, before.first);
         }
         is_delivered
+    }
+
+    /// The outbox's stream to `target`, or `None` if no record waits for it.
+    pub(crate) fn outbox_stream_to(&self, target: ShardId) -> Option<OutboxStatus> {
+        self.raft.outbox_status().into_iter().find(|stream| stream.target.shard == target)
     }
 
     /// Reads the local state after the command at `index`. That command has been committed, so each

@@ -16,15 +16,21 @@ impl TlsSetup {
     /// uses TLS.
     pub(crate) fn new(config: &Config) -> Result<Self, TlsError> {
         let identity = TlsIdentity::open(config.tls.as_deref(), "app", config.node)?;
-        let allows_anonymous = |listener| config.tls_open.contains(&listener);
-        let grpc = identity.acceptor("grpc", Protocol::Grpc, allows_anonymous(TlsListener::Grpc));
+        let is_grpc_open = config.tls_open.contains(&TlsListener::Grpc);
+        let is_http_open = config.tls_open.contains(&TlsListener::Http);
+
+        let grpc = identity.acceptor("grpc", Protocol::Grpc, is_grpc_open);
         // With `--plain` HTTP has no TLS, even if gRPC has certificates.
         let http = if config.plain {
             Acceptor::new("http", None, Protocol::Http, false)
         } else {
-            identity.acceptor("http", Protocol::Http, allows_anonymous(TlsListener::Http))
+            identity.acceptor("http", Protocol::Http, is_http_open)
         };
-        let (grpc, http) = (grpc.behind(&config.proxies), http.behind(&config.proxies));
-        Ok(Self { identity, grpc, http })
+
+        Ok(Self {
+            identity,
+            grpc: grpc.behind(&config.proxies),
+            http: http.behind(&config.proxies),
+        })
     }
 }

@@ -3,7 +3,7 @@
 Usage: drive.py SCENARIO URL,URL,... QUEUE [ID SECRET]
 Scenarios: all, topics, permissions, produce, drain
 
-The script only reports. tests/tests/end_to_end/cmq_sdk.rs checks the results.
+The script only reports. tests/end_to_end/cmq_sdk.rs checks the results.
 """
 
 import json

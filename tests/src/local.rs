@@ -8,12 +8,13 @@ use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 use tercet_client::{Client, ClientConfig};
+use tercet_wait::{Wait, lazy};
 
 pub use crate::programs::binary;
 
@@ -122,14 +123,13 @@ impl LocalCluster {
     /// Waits until `tercet cluster status` succeeds. A restarted node first has to catch up.
     #[track_caller]
     pub fn wait_until_healthy(&self) {
-        let deadline = Instant::now() + TIMEOUT;
+        let wait = Wait::up_to(TIMEOUT).every(Duration::from_millis(100));
         loop {
             let health = self.run(&["cluster", "status", "--wait=0s"]);
             if health.status.success() {
                 return;
             }
-            assert!(Instant::now() < deadline, "still unhealthy: {}", output_text(&health));
-            std::thread::sleep(Duration::from_millis(100));
+            wait.sleep_blocking(lazy(|| format!("still unhealthy: {}", output_text(&health))));
         }
     }
 
@@ -167,13 +167,12 @@ impl LocalCluster {
         let nodes = file[node_list].as_array().expect("nodes in cluster.json");
         self.run_ok(&["dev", "kill", target, "--signal", "9"]);
         let has_exited = |node: &&Value| !Path::new(&format!("/proc/{}", node["pid"])).exists();
-        let deadline = Instant::now() + TIMEOUT;
+        let wait = Wait::up_to(TIMEOUT).every(Duration::from_millis(2));
         loop {
             if let Some(node) = nodes.iter().find(has_exited) {
                 return node["node"].as_str().expect("node name").to_owned();
             }
-            assert!(Instant::now() < deadline, "the killed process did not exit");
-            std::thread::sleep(Duration::from_millis(2));
+            wait.sleep_blocking("the killed process did not exit");
         }
     }
 

@@ -9,11 +9,12 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::json;
 use tempfile::TempDir;
 use tercet_client::{Client, ClientConfig};
+use tercet_wait::{Wait, lazy};
 
 use crate::local::{binary, temp_dir};
 
@@ -164,13 +165,12 @@ impl SingleNode {
     /// Waits until `/readyz` reports that the node is ready.
     #[must_use]
     pub fn wait_until_ready(self) -> Self {
-        let deadline = Instant::now() + TIMEOUT;
+        let wait = Wait::up_to(TIMEOUT);
         while !self
             .http_get("/readyz")
             .is_some_and(|page| page.contains("ready\n") && page.contains(" 200 "))
         {
-            assert!(Instant::now() < deadline, "the node is not ready: {}", self.log());
-            std::thread::sleep(Duration::from_millis(20));
+            wait.sleep_blocking(lazy(|| format!("the node is not ready: {}", self.log())));
         }
         self
     }
@@ -245,13 +245,12 @@ impl SingleNode {
 
     /// Waits for the process to exit. Returns whether its exit code was 0.
     pub fn wait_for_exit(&mut self) -> bool {
-        let deadline = Instant::now() + TIMEOUT;
+        let wait = Wait::up_to(TIMEOUT);
         loop {
             if let Some(status) = self.child.try_wait().expect("poll the process") {
                 return status.success();
             }
-            assert!(Instant::now() < deadline, "the node did not exit: {}", self.log());
-            std::thread::sleep(Duration::from_millis(20));
+            wait.sleep_blocking(lazy(|| format!("the node did not exit: {}", self.log())));
         }
     }
 }

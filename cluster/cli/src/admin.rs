@@ -2,7 +2,7 @@
 //! from the resulting [`NodeView`]s, for example to find the leader of a shard.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::join_all;
 use tercet_admin::health;
@@ -12,14 +12,15 @@ use tercet_admin::replica_check::Nodes;
 use tercet_proto::admin::v1::admin_client::AdminClient;
 use tercet_proto::admin::v1::{StatusReply, StatusRequest};
 use tercet_proto::credentials::Authorized;
+use tercet_proto::outcome::{KEY_NEEDED, KEY_WRONG, OUTCOME, Outcome, outcome_of};
 use tokio::time::{Instant, timeout};
 
 use crate::cluster_dir::NodeEntry;
-use crate::connection;
+use crate::connection::{self, ConnectError};
 use crate::error::Error;
 use crate::limits::{DOWN_AFTER, STATUS_TIMEOUT};
 
-/// The addresses of the nodes that this command has waited for in vain, and that have not responded since.
+/// The addresses of the nodes that this command has already timed out on, and that have not responded since.
 static SILENT_ADDRESSES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// A node and its status.
@@ -27,14 +28,47 @@ static SILENT_ADDRESSES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 pub struct NodeView {
     /// Its name.
     pub node: String,
-    /// Its status, or why there is none.
-    pub reply: Result<StatusReply, String>,
+    /// Its status, or why there is none. The error is shared, because it cannot be cloned.
+    pub reply: Result<StatusReply, Arc<StatusError>>,
+}
+
+/// Why a node has not given its status. The texts leave out the node, which the caller's message names.
+#[derive(Debug, thiserror::Error)]
+pub enum StatusError {
+    /// No connection could be made.
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    /// The node has not responded within [`STATUS_TIMEOUT`].
+    #[error("no response within {} ms", STATUS_TIMEOUT.as_millis())]
+    TimedOut,
+    /// The call has failed, or the node has refused it.
+    #[error("{}", .0.message())]
+    Call(#[from] tonic::Status),
+    /// The node with this name has responded instead.
+    #[error("node {0} answers at its address")]
+    OtherNode(String),
+}
+
+impl StatusError {
+    /// Whether the node demands a key pair, and has got none or an invalid one.
+    pub(crate) fn needs_valid_key(&self) -> bool {
+        let Self::Call(status) = self else { return false };
+        matches!(outcome_of(status), Outcome::Refused { number: KEY_NEEDED | KEY_WRONG })
+    }
+
+    /// Whether the node has declined the call for now, or this command has declined to send it.
+    pub(crate) fn is_declined(&self) -> bool {
+        let Self::Call(status) = self else { return false };
+        // A call that finds no connection is not applied either, but it has no trailer.
+        status.metadata().contains_key(OUTCOME)
+            && matches!(outcome_of(status), Outcome::NotApplied(_))
+    }
 }
 
 /// Fetches the status of every node, within [`STATUS_TIMEOUT`]. A stalled node looks like one that is down, so this
 /// is for showing and for polling. A decision needs [`wait_for_statuses`].
 pub async fn fetch_statuses(nodes: &[NodeEntry]) -> Vec<NodeView> {
-    join_all(nodes.iter().map(fetch_status)).await
+    views_of(nodes, join_all(nodes.iter().map(fetch_status)).await)
 }
 
 /// Fetches the status of every node, and gives a silent one [`DOWN_AFTER`] to respond. An overload stalls nodes for
@@ -42,26 +76,36 @@ pub async fn fetch_statuses(nodes: &[NodeEntry]) -> Vec<NodeView> {
 ///
 /// A command waits that long only once for a node that stays silent, and never for one that refuses connections.
 pub async fn wait_for_statuses(nodes: &[NodeEntry]) -> Vec<NodeView> {
-    join_all(nodes.iter().map(wait_for_status)).await
+    views_of(nodes, join_all(nodes.iter().map(wait_for_status)).await)
 }
 
-async fn wait_for_status(entry: &NodeEntry) -> NodeView {
+fn views_of(nodes: &[NodeEntry], replies: Vec<Result<StatusReply, StatusError>>) -> Vec<NodeView> {
+    let views = nodes.iter().zip(replies).map(|(entry, reply)| NodeView {
+        node: entry.node.clone(),
+        reply: reply.map_err(Arc::new),
+    });
+    views.collect()
+}
+
+/// As [`wait_for_statuses`], for one node.
+pub(crate) async fn wait_for_status(entry: &NodeEntry) -> Result<StatusReply, StatusError> {
     let deadline = Instant::now() + DOWN_AFTER;
     loop {
         let began = Instant::now();
-        let view = fetch_status(entry).await;
-
-        if view.reply.is_ok() {
+        let reply = fetch_status(entry).await;
+        if reply.is_ok() {
             silent_addresses().remove(&entry.grpc);
-            return view;
+            return reply;
         }
+
+        // The attempt to connect has a timeout of the same length, which may end first.
         let has_timed_out = began.elapsed() >= STATUS_TIMEOUT;
         if !has_timed_out || silent_addresses().contains(&entry.grpc) {
-            return view;
+            return reply;
         }
         if Instant::now() >= deadline {
             silent_addresses().insert(entry.grpc.clone());
-            return view;
+            return reply;
         }
     }
 }
@@ -70,42 +114,38 @@ fn silent_addresses() -> MutexGuard<'static, BTreeSet<String>> {
     SILENT_ADDRESSES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn fetch_status(entry: &NodeEntry) -> NodeView {
-    let reply = match timeout(STATUS_TIMEOUT, status(&entry.grpc)).await {
-        Ok(reply) => reply.and_then(|status| check_node(entry, status)),
-        Err(_) => Err(format!("no response within {} ms", STATUS_TIMEOUT.as_millis())),
+/// As [`fetch_statuses`], for one node.
+pub(crate) async fn fetch_status(entry: &NodeEntry) -> Result<StatusReply, StatusError> {
+    let Ok(reply) = timeout(STATUS_TIMEOUT, status(&entry.grpc)).await else {
+        return Err(StatusError::TimedOut);
     };
-    NodeView { node: entry.node.clone(), reply }
-}
+    let status = reply?;
 
-/// Fails if another node has answered. An entry whose node is not known yet has its address as its name.
-fn check_node(entry: &NodeEntry, status: StatusReply) -> Result<StatusReply, String> {
-    if entry.node == status.node || entry.node == entry.grpc {
-        return Ok(status);
+    // An entry whose node is not known yet has its address as its name.
+    if entry.node != status.node && entry.node != entry.grpc {
+        return Err(StatusError::OtherNode(status.node));
     }
-    Err(format!("node {} answers at its address", status.node))
+    Ok(status)
 }
 
-pub(crate) async fn status(address: &str) -> Result<StatusReply, String> {
-    let channel = connection::connected(address).await.map_err(|error| match error {
-        // The address is left out, because the caller's message names the node.
-        Error::Call { reason, .. } => reason,
-        other => other.to_string(),
-    })?;
-    let reply = AdminClient::new(channel).status(StatusRequest {}).await;
-    reply.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
+/// The status of whichever node is at `address`. Errors: `Connect`, `Call`.
+pub(crate) async fn status(address: &str) -> Result<StatusReply, StatusError> {
+    let channel = connection::connect(address).await?;
+    let reply = AdminClient::new(channel).status(StatusRequest {}).await?;
+    Ok(reply.into_inner())
 }
 
-/// A client of a node's Admin service that connects when it is first used.
+/// A client of a node's Admin service that connects when it is first used. Fails if the address is invalid.
 pub fn client(address: &str) -> Result<AdminClient<Authorized>, Error> {
     Ok(AdminClient::new(connection::authorized(address)?))
 }
 
-/// Connections to nodes, by name, that are made when they are first used.
+/// Connections to nodes, by name, that are made when they are first used. Fails if an address is invalid.
 pub fn connections(nodes: &[NodeEntry]) -> Result<Nodes, Error> {
-    let connect =
-        |entry: &NodeEntry| Ok((entry.node.clone(), connection::authorized(&entry.grpc)?));
-    nodes.iter().map(connect).collect()
+    nodes
+        .iter()
+        .map(|entry| Ok((entry.node.clone(), connection::authorized(&entry.grpc)?)))
+        .collect()
 }
 
 /// The name and the status of each node that responded.
@@ -143,14 +183,40 @@ pub fn leader_of(views: &[NodeView], shard: u32) -> Option<String> {
 pub(crate) mod tests {
     use std::net::TcpListener;
 
+    use tercet_proto::outcome::{self, Hint};
+
     use super::*;
     use crate::limits::ADMIN_CALL_TIMEOUT;
+
+    /// The view of a node that cannot be reached.
+    pub(crate) fn down(node: &str) -> NodeView {
+        let error = StatusError::Call(tonic::Status::unavailable(health::UNREACHABLE));
+        NodeView { node: node.to_owned(), reply: Err(Arc::new(error)) }
+    }
 
     /// A node that accepts connections and never responds, as long as its listener exists.
     pub(crate) fn silent() -> (TcpListener, NodeEntry) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let grpc = listener.local_addr().expect("its address").to_string();
         (listener, NodeEntry { node: "silent".to_owned(), grpc, ..NodeEntry::default() })
+    }
+
+    #[test]
+    fn only_a_refusal_of_the_key_pair_calls_for_another_one() {
+        let refused = outcome::refused(tonic::Code::Unauthenticated, KEY_WRONG, "any text");
+        assert!(StatusError::Call(refused).needs_valid_key());
+
+        let starting = outcome::not_applied("not ready to check key pairs", Hint::default());
+        assert!(!StatusError::Call(starting).needs_valid_key());
+    }
+
+    #[test]
+    fn a_declined_call_is_told_from_a_node_that_does_not_respond() {
+        let declined = outcome::not_applied("any text", Hint::default());
+        assert!(StatusError::Call(declined).is_declined());
+
+        assert!(!StatusError::Call(tonic::Status::unavailable("any text")).is_declined());
+        assert!(!StatusError::TimedOut.is_declined());
     }
 
     #[tokio::test(start_paused = true)]

@@ -268,7 +268,7 @@ pub(crate) async fn run(
             time::accept_time(options, app, force).await
         }
         TercetCommand::Cluster(ClusterCommand::Release { dry_run, confirmation }) => {
-            release::release(options, dry_run, confirmation).await
+            release::activate(options, dry_run, confirmation).await
         }
         TercetCommand::Node(command) => Box::pin(node::run(options, command)).await,
         TercetCommand::Shard(command) => Box::pin(node::run_shard(options, command)).await,

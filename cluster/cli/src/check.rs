@@ -26,10 +26,12 @@ pub(crate) enum CheckCommand {
 /// Runs a command.
 pub(crate) async fn run(options: &CommonOptions, command: CheckCommand) -> Result<bool, Error> {
     let CheckCommand::Replicas = command;
+
     let cluster = options.cluster.nodes().await?;
     let nodes = admin::connections(cluster.of(NodeKind::Queue))?;
     let hashes_by_shard =
-        replica_check::compare(&nodes, VERIFY_TIMEOUT).await.map_err(Error::Other)?;
+        replica_check::compare(&nodes, VERIFY_TIMEOUT).await.map_err(Error::from_cause)?;
+
     let records: Vec<Record> =
         hashes_by_shard.iter().map(|(shard, hashes)| record(*shard, hashes)).collect();
     options.output.list(&records);
@@ -42,16 +44,16 @@ fn are_all_equal(hashes_by_shard: &BTreeMap<u32, ShardHashes>) -> Result<bool, E
     if hashes_by_shard.values().any(|replicas| replicas.difference().is_some()) {
         return Ok(false);
     }
-    let missing = |(shard, replicas): (&u32, &ShardHashes)| Some((*shard, replicas.missing()?));
-    match hashes_by_shard.iter().find_map(missing) {
-        Some((shard, missing)) => {
-            Err(Error::Other(format!("shard {shard} not compared: {missing}")))
+
+    for (shard, replicas) in hashes_by_shard {
+        if let Some(missing) = replicas.missing() {
+            return Err(Error::Other(format!("shard {shard} not compared: {missing}")));
         }
-        None if hashes_by_shard.is_empty() => {
-            Err(Error::Other("the nodes hold no shard".to_owned()))
-        }
-        None => Ok(true),
     }
+    if hashes_by_shard.is_empty() {
+        return Err(Error::Other("the nodes hold no shard".to_owned()));
+    }
+    Ok(true)
 }
 
 fn record(shard: u32, replicas: &ShardHashes) -> Record {
@@ -61,6 +63,7 @@ fn record(shard: u32, replicas: &ShardHashes) -> Record {
         (None, None) => "equal".to_owned(),
     };
     let hashes = replicas.hashes().map(|(node, hash)| format!("{node}: {}", to_hex(hash)));
+
     Record::default()
         .with("shard", shard)
         .with("replicas", replicas.replicas.len())

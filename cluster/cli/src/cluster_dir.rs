@@ -173,7 +173,7 @@ pub struct ClusterDir {
 
 impl ClusterDir {
     /// Whether a directory has a cluster.
-    pub(crate) fn holds_cluster(path: &Path) -> bool {
+    pub(crate) fn has_cluster(path: &Path) -> bool {
         path.join(FILE).exists()
     }
 
@@ -181,9 +181,14 @@ impl ClusterDir {
     /// cluster.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, Error> {
         let path = path.as_ref();
-        let missing = || Error::NoCluster { dir: path.to_owned() };
-        let directory = Self { path: path.canonicalize().map_err(|_| missing())? };
-        directory.read()?.ok_or_else(missing)?;
+        let Ok(absolute) = path.canonicalize() else {
+            return Err(Error::NoCluster { dir: path.to_owned() });
+        };
+        let directory = Self { path: absolute };
+        if directory.read()?.is_none() {
+            return Err(Error::NoCluster { dir: path.to_owned() });
+        }
+
         directory.use_credentials()?;
         Ok(directory)
     }
@@ -269,12 +274,14 @@ impl ClusterDir {
 
     /// Replaces the list of nodes. The caller holds the lock.
     pub fn write(&self, cluster: &ClusterFile) -> Result<(), Error> {
-        let (new, path) = (self.path.join(TEMPORARY_FILE), self.path.join(FILE));
+        let path = self.path.join(FILE);
         let mut bytes =
             serde_json::to_vec_pretty(cluster).map_err(|error| Error::on(&path)(error.into()))?;
         bytes.push(b'\n');
-        fs::write(&new, bytes).map_err(Error::on(&new))?;
-        fs::rename(&new, &path).map_err(Error::on(&path))
+
+        let temporary = self.path.join(TEMPORARY_FILE);
+        fs::write(&temporary, bytes).map_err(Error::on(&temporary))?;
+        fs::rename(&temporary, &path).map_err(Error::on(&path))
     }
 }
 

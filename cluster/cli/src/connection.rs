@@ -9,15 +9,19 @@
 //! cluster.
 
 use std::collections::BTreeSet;
+use std::error::Error as StdError;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use serde::{Deserialize, Serialize};
+use tercet_admin::health::UNREACHABLE;
 use tercet_client::{CertReloader, ClientConfig};
 use tercet_net::{CertName, Connector, Protocol, Stream};
 use tercet_proto::admin::v1::StatusRequest;
 use tercet_proto::admin::v1::admin_client::AdminClient;
 use tercet_proto::credentials::{Authorized, CallCredentials, Credentials};
+use tercet_tls::HandshakeError;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
@@ -40,20 +44,67 @@ pub struct CredentialFiles {
 }
 
 impl CredentialFiles {
-    /// The same files by absolute paths.
+    /// The same files by absolute paths. Fails if the working directory is unknown.
     pub(crate) fn absolute(&self) -> Result<Self, Error> {
-        let absolute = |path: &PathBuf| std::path::absolute(path).map_err(Error::on(path));
         Ok(Self {
-            key: self.key.as_ref().map(absolute).transpose()?,
-            certs: self.certs.as_ref().map(absolute).transpose()?,
+            key: self.key.as_deref().map(absolute_path).transpose()?,
+            certs: self.certs.as_deref().map(absolute_path).transpose()?,
         })
     }
 
     /// The given files, each only if it exists.
     pub(crate) fn existing(key: &Path, certs: &Path) -> Self {
-        let existing = |path: &Path| path.exists().then(|| path.to_owned());
-        Self { key: existing(key), certs: existing(certs) }
+        Self { key: if_exists(key), certs: if_exists(certs) }
     }
+}
+
+fn absolute_path(path: &Path) -> Result<PathBuf, Error> {
+    std::path::absolute(path).map_err(Error::on(path))
+}
+
+fn if_exists(path: &Path) -> Option<PathBuf> {
+    if path.exists() { Some(path.to_owned()) } else { None }
+}
+
+/// Why no connection to a node was made. The texts leave out the node, which the caller's message names.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectError {
+    /// The address is not of the form `HOST:PORT`.
+    #[error(transparent)]
+    InvalidAddress(tonic::transport::Error),
+    /// Nothing listens at the address. That is how a stopped node usually looks, so the text adds no cause.
+    #[error("{UNREACHABLE}")]
+    Refused(#[source] tonic::transport::Error),
+    /// The TLS handshake has failed, for example because a certificate is not trusted.
+    #[error("{}", root_cause(.0))]
+    Handshake(#[source] tonic::transport::Error),
+    /// Any other failure, such as an unknown host name or a missing route.
+    #[error("{UNREACHABLE}: {}", root_cause(.0))]
+    Unreachable(#[source] tonic::transport::Error),
+}
+
+impl ConnectError {
+    fn classify(error: tonic::transport::Error) -> Self {
+        let Some(cause) = root_cause(&error).downcast_ref::<io::Error>() else {
+            return Self::Unreachable(error);
+        };
+
+        if matches!(cause.get_ref(), Some(inner) if inner.is::<HandshakeError>()) {
+            Self::Handshake(error)
+        } else if cause.kind() == io::ErrorKind::ConnectionRefused {
+            Self::Refused(error)
+        } else {
+            Self::Unreachable(error)
+        }
+    }
+}
+
+fn root_cause(error: &tonic::transport::Error) -> &(dyn StdError + 'static) {
+    let mut root: &(dyn StdError + 'static) = error;
+    while let Some(cause) = root.source() {
+        root = cause;
+    }
+    root
 }
 
 #[derive(Debug, Default)]
@@ -109,6 +160,7 @@ fn test_key() -> Credentials {
 pub(crate) async fn accepts_test_key(address: &str) -> bool {
     let Ok(endpoint) = endpoint(address) else { return false };
     let Ok(channel) = Connector::new(None).connected(&endpoint).await else { return false };
+
     let credentials = CallCredentials::new(Some(&test_key()), address, false);
     let mut client = AdminClient::new(InterceptedService::new(channel, credentials));
     client.status(StatusRequest {}).await.is_ok()
@@ -117,11 +169,12 @@ pub(crate) async fn accepts_test_key(address: &str) -> bool {
 /// Asks a node for its status with the certificate in `certs`, whatever the chosen credentials are.
 pub(crate) async fn probe(address: &str, certs: &Path) -> Result<(), Error> {
     let certificates = CertReloader::open(certs, None).map_err(Error::call(address))?;
-    let endpoint = admin_endpoint(address)?;
+    let endpoint = admin_endpoint(address).map_err(Error::call(address))?;
     let channel = Connector::new(Some(certificates)).connected(&endpoint).await;
+
     let mut client = AdminClient::new(channel.map_err(Error::call(address))?);
-    let reply = client.status(StatusRequest {}).await;
-    reply.map(drop).map_err(|status| Error::call::<&str>(address)(status.message()))
+    client.status(StatusRequest {}).await.map_err(Error::status(address))?;
+    Ok(())
 }
 
 /// As [`configure`], with a key pair for the case that no file has one.
@@ -132,19 +185,18 @@ pub(crate) fn configure_with(
     let command_line = COMMAND_LINE_FILES.get().cloned().unwrap_or_default();
     let key = command_line.key.as_ref().or(cluster_files.key.as_ref());
     let certs = command_line.certs.as_ref().or(cluster_files.certs.as_ref());
-    let identity = Identity {
-        credentials: key
-            .map(|key| Credentials::read(key))
-            .transpose()
-            .map_err(|error| Error::Other(error.to_string()))?
-            .or(default_key),
-        certificates: certs
-            .map(|certs| CertReloader::open(certs, None))
-            .transpose()
-            .map_err(|error| Error::Other(error.to_string()))?,
+
+    let credentials = match key {
+        Some(key) => Some(Credentials::read(key).map_err(Error::from_cause)?),
+        None => default_key,
     };
+    let certificates = match certs {
+        Some(certs) => Some(CertReloader::open(certs, None).map_err(Error::from_cause)?),
+        None => None,
+    };
+
     // If this is called again, the first choice stays.
-    let _ = IDENTITY.set(identity);
+    let _ = IDENTITY.set(Identity { credentials, certificates });
     Ok(())
 }
 
@@ -167,40 +219,47 @@ pub fn connector() -> Connector {
     Connector::new(identity().certificates.clone()).with_observer(observe_certificate)
 }
 
-fn endpoint(address: &str) -> Result<Endpoint, Error> {
+fn endpoint(address: &str) -> Result<Endpoint, ConnectError> {
     let endpoint =
-        Endpoint::from_shared(format!("http://{address}")).map_err(Error::call(address))?;
+        Endpoint::from_shared(format!("http://{address}")).map_err(ConnectError::InvalidAddress)?;
     Ok(endpoint.tcp_nodelay(true).connect_timeout(STATUS_TIMEOUT))
 }
 
 /// An endpoint for the operator's calls. The timeout covers only the wait for the response headers,
 /// so it does not limit a stream such as a backup.
-fn admin_endpoint(address: &str) -> Result<Endpoint, Error> {
+fn admin_endpoint(address: &str) -> Result<Endpoint, ConnectError> {
     Ok(endpoint(address)?.timeout(ADMIN_CALL_TIMEOUT))
 }
 
 fn with_credentials(channel: Channel, address: &str) -> Authorized {
     let Identity { credentials, certificates } = identity();
-    let credentials = credentials.as_ref().filter(|_| !is_app(address));
+    let credentials = if is_app(address) { None } else { credentials.as_ref() };
     let credentials = CallCredentials::new(credentials, address, certificates.is_some());
     InterceptedService::new(channel, credentials)
 }
 
-/// Connects lazily, without a key pair, as the users of the payment app do.
+/// Connects lazily, without a key pair, as the users of the payment app do. Fails if the address is invalid.
 pub fn channel(address: &str) -> Result<Channel, Error> {
-    Ok(connector().channel(&endpoint(address)?))
+    let endpoint = endpoint(address).map_err(Error::call(address))?;
+    Ok(connector().channel(&endpoint))
 }
 
-/// Connects lazily, with the key pair.
+/// Connects lazily, with the key pair. Fails if the address is invalid.
 pub fn authorized(address: &str) -> Result<Authorized, Error> {
-    Ok(with_credentials(connector().channel(&admin_endpoint(address)?), address))
+    let endpoint = admin_endpoint(address).map_err(Error::call(address))?;
+    Ok(with_credentials(connector().channel(&endpoint), address))
 }
 
 /// Connects immediately, with the key pair. Fails if the node cannot be reached, or its certificate
 /// is not trusted.
 pub async fn connected(address: &str) -> Result<Authorized, Error> {
-    let channel = connector().connected(&admin_endpoint(address)?).await;
-    let channel = channel.map_err(|error| Error::call(address)(describe_connect_error(&error)))?;
+    connect(address).await.map_err(Error::call(address))
+}
+
+/// As [`connected`], for a caller that needs the kind of the failure.
+pub(crate) async fn connect(address: &str) -> Result<Authorized, ConnectError> {
+    let endpoint = admin_endpoint(address)?;
+    let channel = connector().connected(&endpoint).await.map_err(ConnectError::classify)?;
     Ok(with_credentials(channel, address))
 }
 
@@ -215,17 +274,22 @@ pub fn client_config(nodes: impl IntoIterator<Item = impl Into<String>>) -> Clie
 }
 
 /// A connection to a node's HTTP address.
-pub async fn http(address: &str) -> std::io::Result<Box<dyn Stream>> {
+pub async fn http(address: &str) -> io::Result<Box<dyn Stream>> {
     connector().stream(address, Protocol::Http).await
 }
 
-/// Describes a failed connection. A TLS error is shown by its root cause, and every other error as
-/// "cannot be reached".
-fn describe_connect_error(error: &dyn std::error::Error) -> String {
-    let mut root_cause = error;
-    while let Some(cause) = root_cause.source() {
-        root_cause = cause;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_closed_port_is_told_from_other_failures() {
+        let closed = connect("127.0.0.1:1").await.expect_err("nothing listens");
+        assert!(matches!(closed, ConnectError::Refused(_)), "{closed:?}");
+        assert_eq!(closed.to_string(), "cannot be reached");
+
+        // TCP cannot connect to a broadcast address.
+        let no_route = connect("255.255.255.255:1").await.expect_err("there is no route");
+        assert!(no_route.to_string().starts_with("cannot be reached: "), "{no_route}");
     }
-    let text = root_cause.to_string();
-    if text.contains("TLS") { text } else { "cannot be reached".to_owned() }
 }

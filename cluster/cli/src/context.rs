@@ -1,5 +1,5 @@
-//! `tercet context`: saves clusters under names, like the contexts of kubectl. A context holds the
-//! addresses of nodes and the paths of credential files. It never holds a secret itself.
+//! `tercet context`: saves clusters under names, like the contexts of kubectl. A context stores the
+//! addresses of nodes and the paths of credential files. It never stores a secret itself.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -95,6 +95,7 @@ impl Contexts {
         if let Some(path) = std::env::var_os("TERCET_CONTEXTS") {
             return Ok(path.into());
         }
+
         let home =
             std::env::var_os("HOME").ok_or_else(|| Error::Other("HOME is not set".to_owned()))?;
         Ok(PathBuf::from(home).join(".config/tercet/contexts.json"))
@@ -116,6 +117,7 @@ impl Contexts {
         let path = Self::path()?;
         let folder = path.parent().map(Path::to_owned).unwrap_or_default();
         std::fs::create_dir_all(&folder).map_err(Error::on(&folder))?;
+
         let text =
             serde_json::to_string_pretty(self).map_err(|error| Error::on(&path)(error.into()))?;
         let temporary = path.with_extension("new");
@@ -132,14 +134,16 @@ impl Contexts {
         certs: &Path,
     ) -> Result<(), Error> {
         let Some(context) = self.contexts.get(name) else { return Ok(()) };
-        let is_free =
-            context.credentials.certs.as_ref().is_some_and(|saved| match saved.canonicalize() {
+        if let Some(saved_certs) = &context.credentials.certs {
+            let is_same_cluster = match saved_certs.canonicalize() {
                 Ok(saved) => certs.canonicalize().is_ok_and(|own| own == saved),
                 Err(_) => context.servers.iter().any(|server| servers.contains(server)),
-            });
-        if is_free {
-            return Ok(());
+            };
+            if is_same_cluster {
+                return Ok(());
+            }
         }
+
         Err(Error::Other(format!(
             "the context {name} belongs to another cluster, or to another copy of this folder; give a new cluster \
              another name, or run: tercet context delete {name}"
@@ -159,6 +163,7 @@ impl Contexts {
         if !self.contexts.contains_key(name) {
             self.current.get_or_insert_with(|| name.to_owned());
         }
+
         let context = self.contexts.entry(name.to_owned()).or_default();
         context.servers = servers;
         context.endpoint = Some(endpoint.to_owned());
@@ -180,6 +185,7 @@ impl Contexts {
         found.map(|(name, _)| name.as_str())
     }
 
+    /// The context with this name. Fails if there is none.
     pub(crate) fn find(&self, name: &str) -> Result<&SavedContext, Error> {
         self.contexts.get(name).ok_or_else(|| {
             let advice = "save it with: tercet context set";
@@ -198,6 +204,7 @@ pub(crate) fn run(options: &CommonOptions, command: ContextCommand) -> Result<bo
                 let reason = "name a node of the cluster with --server HOST:PORT";
                 return Err(Error::Other(reason.to_owned()));
             }
+
             let credentials = options.cluster.credentials.absolute()?;
             // New addresses must not end the protection.
             let protected = contexts.find(&name).is_ok_and(|earlier| earlier.protected);
@@ -208,14 +215,14 @@ pub(crate) fn run(options: &CommonOptions, command: ContextCommand) -> Result<bo
             (format!("context {name} saved"), name)
         }
         ContextCommand::List => {
-            let record = |(name, context): (&String, &SavedContext)| {
+            let records = contexts.contexts.iter().map(|(name, context)| {
                 Record::default()
                     .with("context", name.as_str())
                     .with("current", contexts.current.as_ref() == Some(name))
                     .with("protected", context.protected)
                     .with("servers", context.servers.clone())
-            };
-            options.output.list(&contexts.contexts.iter().map(record).collect::<Vec<_>>());
+            });
+            options.output.list(&records.collect::<Vec<_>>());
             return Ok(true);
         }
         ContextCommand::Use { name: None, .. } => {
@@ -240,10 +247,13 @@ pub(crate) fn run(options: &CommonOptions, command: ContextCommand) -> Result<bo
         ContextCommand::Delete { name } => {
             contexts.find(&name)?;
             contexts.contexts.remove(&name);
-            contexts.current = contexts.current.filter(|current| *current != name);
+            if contexts.current.as_ref() == Some(&name) {
+                contexts.current = None;
+            }
             (format!("context {name} deleted"), name)
         }
     };
+
     contexts.write()?;
     options.output.result(&text, &Record::default().with("context", name));
     Ok(true)

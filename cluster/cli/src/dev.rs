@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::cert;
-use crate::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
+use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
 use crate::http_client::{HttpTarget, parse_url};
 use crate::key;
@@ -102,7 +102,9 @@ pub(crate) async fn run(options: &CommonOptions, command: DevCommand) -> Result<
         };
         return Err(Error::InvalidArgument(reason.to_owned()));
     }
-    let (path, output) = (options.cluster.directory(), options.output);
+
+    let path = options.cluster.directory();
+    let output = options.output;
     match command {
         DevCommand::Advance { by, server } => {
             let route = format!("clock/advance?by={}s{}ms", by.as_secs(), by.subsec_millis());
@@ -118,21 +120,15 @@ pub(crate) async fn run(options: &CommonOptions, command: DevCommand) -> Result<
                 key::create_operator_key(&directory.operator_key())?;
                 key::create_cluster_key(&directory.cluster_key())?;
             }
+
             let cluster = local::up(&directory, &layout).await?;
+
             output.list(&node_records(&directory, &cluster));
-            if let Some(url) = sqs_endpoint(&directory, &cluster).filter(|_| output != Output::Json)
-            {
-                output::out(&format!("\nSQS and SNS, at any node that is up: {url}"));
-                if let Some(address) = grpc_endpoint(&cluster) {
-                    output::out(&format!("gRPC, at any node that is up: {address}"));
-                }
-                if !directory.operator_key().exists() {
-                    output::out(
-                        "Sign with the key pair AKIDlocal and its secret local, in any region.",
-                    );
-                }
+            if output != Output::Json {
+                print_endpoints(&directory, &cluster);
             }
-            ClusterView::fetch(&cluster).await.problems_of_time(false).for_each(output::note);
+            let view = ClusterView::fetch(&cluster).await;
+            view.problems_of_time(NodeKind::Queue).for_each(|line| output::note(&line));
         }
         DevCommand::Kill { target, signal } => {
             let node = local::kill(&ClusterDir::open(&path)?, &target, signal).await?;
@@ -167,12 +163,14 @@ impl TestServer {
     async fn control(&self, route: &str, output: Output) -> Result<(), Error> {
         let server = self.url();
         let server = server.trim_end_matches('/');
-        crate::output::note(&format!("test server: {server}"));
+        output::note(&format!("test server: {server}"));
+
         let url = parse_url(&format!("{server}/_tercet/{route}")).map_err(Error::call(server))?;
-        let target = HttpTarget::new(url, Vec::new(), &[]).map_err(Error::Other)?;
+        let target = HttpTarget::new(url, Vec::new(), &[]).map_err(Error::from_cause)?;
         let response = target.send(Method::POST, Bytes::new()).await.map_err(|reason| {
             Error::Other(format!("{server} does not answer: {reason}; start it with: tercet dev"))
         })?;
+
         let status = response.status();
         let answer: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         match (answer["now"].as_str(), answer["error"].as_str()) {
@@ -185,6 +183,18 @@ impl TestServer {
                 Err(Error::Other(format!("{server} is no `tercet dev`: it has answered {status}")))
             }
         }
+    }
+}
+
+fn print_endpoints(directory: &ClusterDir, cluster: &ClusterFile) {
+    let Some(url) = sqs_endpoint(directory, cluster) else { return };
+
+    output::out(&format!("\nSQS and SNS, at any node that is up: {url}"));
+    if let Some(address) = grpc_endpoint(cluster) {
+        output::out(&format!("gRPC, at any node that is up: {address}"));
+    }
+    if !directory.operator_key().exists() {
+        output::out("Sign with the key pair AKIDlocal and its secret local, in any region.");
     }
 }
 
@@ -201,29 +211,33 @@ fn grpc_endpoint(cluster: &ClusterFile) -> Option<String> {
 }
 
 fn node_records(directory: &ClusterDir, cluster: &ClusterFile) -> Vec<Record> {
-    let scheme = scheme(directory);
-    let record = |(kind, entry): (NodeKind, &crate::cluster_dir::NodeEntry)| {
-        let page = match kind {
-            NodeKind::Queue => format!("{}/console", entry.http),
-            // The app's links use this name, because browsers allow no passkeys on an IP address.
-            NodeKind::App => format!("{}/", entry.http.replace("127.0.0.1", "localhost")),
-        };
-        Record::default()
-            .with("node", entry.node.as_str())
-            .with("pid", entry.pid)
-            .with("grpc", entry.grpc.as_str())
-            .with("page", format!("{scheme}://{page}"))
-            .with("tcp", entry.tcp.clone())
-            .wide()
-            .with("sqs", sqs_endpoint(directory, cluster).filter(|_| kind == NodeKind::Queue))
-            .wide()
-            .with(
-                "grpc_endpoint",
-                if kind == NodeKind::Queue { grpc_endpoint(cluster) } else { None },
-            )
-            .wide()
+    cluster.nodes().map(|(kind, entry)| node_record(directory, cluster, kind, entry)).collect()
+}
+
+fn node_record(
+    directory: &ClusterDir,
+    cluster: &ClusterFile,
+    kind: NodeKind,
+    entry: &NodeEntry,
+) -> Record {
+    let page = match kind {
+        NodeKind::Queue => format!("{}/console", entry.http),
+        // The app's links use this name, because browsers allow no passkeys on an IP address.
+        NodeKind::App => format!("{}/", entry.http.replace("127.0.0.1", "localhost")),
     };
-    cluster.nodes().map(record).collect()
+    let is_queue = kind == NodeKind::Queue;
+
+    Record::default()
+        .with("node", entry.node.as_str())
+        .with("pid", entry.pid)
+        .with("grpc", entry.grpc.as_str())
+        .with("page", format!("{}://{page}", scheme(directory)))
+        .with("tcp", entry.tcp.clone())
+        .wide()
+        .with("sqs", if is_queue { sqs_endpoint(directory, cluster) } else { None })
+        .wide()
+        .with("grpc_endpoint", if is_queue { grpc_endpoint(cluster) } else { None })
+        .wide()
 }
 
 #[cfg(test)]

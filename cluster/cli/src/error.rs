@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 
 use tercet_proto::outcome::{DEAD_LETTER_QUEUE_MISSING, NAME_UNKNOWN};
 
+/// An error of a library or of another crate, which a command only prints.
+pub type Cause = Box<dyn std::error::Error + Send + Sync>;
+
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -15,6 +18,9 @@ pub enum Error {
         /// The directory.
         dir: PathBuf,
     },
+    /// The command works only on a local cluster, and another one is selected.
+    #[error("this command needs a local cluster: name its directory with --dir")]
+    NotLocal,
     /// `dev up` while the cluster is running.
     #[error("the cluster in {} is already running (node {node}, pid {pid})", dir.display())]
     ClusterRunning {
@@ -49,7 +55,7 @@ pub enum Error {
         /// Its process.
         pid: u32,
     },
-    /// The process of a killed node still holds its files.
+    /// The process of a killed node still has its files open.
     #[error("node {node} was killed, and its process has not ended yet (pid {pid})")]
     NodeStillExiting {
         /// The node.
@@ -98,14 +104,22 @@ pub enum Error {
     /// The command was interrupted.
     #[error("interrupted")]
     Interrupted,
-    /// Any other reason.
+    /// A library or another crate has failed, and its error says all that the operator needs.
+    #[error(transparent)]
+    Cause(Cause),
+    /// Any other reason, as a sentence for the operator. No code looks at it.
     #[error("{0}")]
     Other(String),
 }
 
 impl Error {
-    /// Converts the failure of a call about `what`.
-    pub(crate) fn status(what: &str) -> impl Fn(tonic::Status) -> Self + Copy {
+    /// For `map_err`: an error that is printed as it is.
+    pub fn from_cause(cause: impl Into<Cause>) -> Self {
+        Self::Cause(cause.into())
+    }
+
+    /// For `map_err`: a failed gRPC call about `what`.
+    pub fn status(what: &str) -> impl Fn(tonic::Status) -> Self + Copy {
         move |status| Self::Call { what: what.to_owned(), reason: status.message().to_owned() }
     }
 

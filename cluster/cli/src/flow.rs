@@ -13,6 +13,9 @@ use crate::limits::LIST_PAGE_SIZE;
 use crate::output::{Confirmation, Record};
 use crate::target::{CommonOptions, all_pages};
 
+/// The source of a redrive is the name of its queue with this suffix.
+const REDRIVE_SUFFIX: &str = ":redrive";
+
 /// Commands of `tercet flow`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum FlowCommand {
@@ -81,6 +84,7 @@ impl FlowsOption {
 /// Runs a command.
 pub(crate) async fn run(options: &CommonOptions, command: FlowCommand) -> Result<bool, Error> {
     let channel = options.cluster.queue_channel().await?;
+
     let (selection, change, done) = match command {
         FlowCommand::List { creator } => {
             let request =
@@ -111,13 +115,19 @@ pub(crate) async fn run(options: &CommonOptions, command: FlowCommand) -> Result
     if lines.is_empty() {
         lines.push(format!("{} has made no outbound flow", request.creator));
     }
+
     options.output.result(&lines.join("\n"), &Record::default().with(done, sources));
     Ok(true)
 }
 
 fn describe_change(source: &str, change: FlowChange, done: &str) -> String {
-    let is_cancelled = change == FlowChange::Pause && source.ends_with(":redrive");
+    let is_cancelled = change == FlowChange::Pause && is_redrive(source);
     format!("{source} {}", if is_cancelled { "cancelled" } else { done })
+}
+
+/// Whether the flow with this source is a redrive, which a pause cancels.
+pub(crate) fn is_redrive(source: &str) -> bool {
+    source.ends_with(REDRIVE_SUFFIX)
 }
 
 async fn id_of(channel: &Authorized, creator: Option<String>) -> Result<String, Error> {
@@ -127,6 +137,7 @@ async fn id_of(channel: &Authorized, creator: Option<String>) -> Result<String, 
     }
 }
 
+/// All flows that `request` selects, from all pages.
 pub(crate) async fn list(
     channel: &Authorized,
     request: ListFlowsRequest,
@@ -141,6 +152,7 @@ pub(crate) async fn list(
     flows.await
 }
 
+/// The row of a flow, as `flow list` shows it.
 pub(crate) fn record(flow: &Flow) -> Record {
     let targets = [&flow.url].into_iter().chain(&flow.queues).filter(|it| !it.is_empty());
     Record::default()

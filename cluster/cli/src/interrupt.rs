@@ -18,10 +18,12 @@ fn listen(kind: SignalKind) -> Result<Signal, Error> {
 /// under nohup. Never returns if the handlers cannot be installed.
 pub async fn interruption() -> Error {
     let hangup = if ignores_hangup() { Ok(None) } else { listen(SignalKind::hangup()).map(Some) };
-    let signals = (listen(SignalKind::interrupt()), listen(SignalKind::terminate()), hangup);
-    let (Ok(mut interrupt), Ok(mut terminate), Ok(hangup)) = signals else {
+    let interrupt = listen(SignalKind::interrupt());
+    let terminate = listen(SignalKind::terminate());
+    let (Ok(mut interrupt), Ok(mut terminate), Ok(hangup)) = (interrupt, terminate, hangup) else {
         return std::future::pending().await;
     };
+
     let hung_up = async {
         match hangup {
             Some(mut hangup) => drop(hangup.recv().await),

@@ -165,8 +165,8 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
                 ));
             }
 
-            rotate(output, &channel, &id, if leaked { Duration::ZERO } else { overlap }, leaked)
-                .await?;
+            let overlap = if leaked { Duration::ZERO } else { overlap };
+            rotate(output, &channel, &id, overlap, leaked).await?;
         }
         KeyCommand::RotateData => rotate_data(output, &channel).await?,
         KeyCommand::Grant { id, grants, flows } => {
@@ -225,7 +225,10 @@ async fn rotate(
         ));
     }
 
-    if is_leaked { leak::contain(channel, id).await } else { Ok(()) }
+    if is_leaked {
+        leak::contain(channel, id).await?;
+    }
+    Ok(())
 }
 
 /// Deletes a key pair or a role. Returns whether it has existed.
@@ -240,7 +243,7 @@ pub(crate) async fn revoke(
     let mut exists = true;
     if is_leaked {
         check_is_not_own(&request.id)?;
-        // The secret ends first, even while a shard with flows is down. The thief may have deleted it himself.
+        // Revoke the secret first, even while a shard with flows is down. The thief may have deleted it already.
         request.flows = FlowChoice::Keep.into();
         exists = !records_of(channel, &request.id).await.map_err(Error::status("key"))?.is_empty();
     }
@@ -259,7 +262,7 @@ pub(crate) async fn revoke(
     Ok(exists)
 }
 
-/// With its own secret ended, the command could pause nothing.
+/// A command that has revoked its own secret could not pause any flow afterwards.
 fn check_is_not_own(id: &str) -> Result<(), Error> {
     if connection::credentials().is_some_and(|own| own.id() == id) {
         return Err(Error::Other(format!(
@@ -317,7 +320,7 @@ async fn find_stored_id(channel: &Authorized, id_or_name: String) -> Result<Stri
     find_id(channel, id_or_name).await
 }
 
-/// As [`find_stored_id`]. A thief may have given the name of his key pair to another one.
+/// As [`find_stored_id`], with a warning: a thief may have given the name of the stolen key pair to another one.
 async fn find_id_to_end(
     channel: &Authorized,
     id_or_name: String,
@@ -345,19 +348,25 @@ pub(crate) async fn create(
     {
         return Err(Error::Other(format!("{} exists; choose a new file", file.display())));
     }
+
     let key = rpc::call(channel, request).await.map_err(|status| {
-        // The call's error matters more than an empty file that stays.
-        let _ = out.map(std::fs::remove_file);
-        Error::call::<&str>("key")(status.message())
+        if let Some(file) = out {
+            // The call's error matters more than an empty file that stays.
+            let _ = std::fs::remove_file(file);
+        }
+        Error::status("key")(status)
     })?;
+
     let line = format!("{} {}", key.id, key.secret);
     let record = Record::default().with("id", key.id.as_str());
     let Some(file) = out else { return Ok((line, record.with("secret", key.secret))) };
+
     std::fs::write(file, line + "\n").map_err(Error::on(file))?;
     let name = file.display().to_string();
     Ok((format!("key pair {} written to {name}", key.id), record.with("file", name)))
 }
 
+/// All key pairs and roles, from all pages.
 pub(crate) async fn list(channel: &Authorized) -> Result<Vec<Key>, Status> {
     let keys = all_pages(|after| async move {
         let page = rpc::call(channel, &ListKeysRequest { after, limit: LIST_PAGE_SIZE }).await?;
@@ -394,6 +403,7 @@ pub(crate) fn create_private(file: &Path, text: &str) -> Result<bool, Error> {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => return Ok(false),
         created => created.map_err(Error::on(file))?,
     };
+
     output.write_all(text.as_bytes()).and_then(|()| output.sync_all()).map_err(Error::on(file))?;
     Ok(true)
 }

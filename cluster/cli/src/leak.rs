@@ -1,5 +1,5 @@
-//! The option `--leaked`. Once a secret has ended, this pauses the flows through which a thief would still get
-//! messages, and shows what else he may have left behind.
+//! The option `--leaked`. Once a secret is revoked, this pauses the flows through which a thief would still get
+//! messages, and shows what else the thief may have left behind.
 
 use std::collections::BTreeSet;
 
@@ -15,15 +15,17 @@ use crate::key::{self, LOCAL_ID, OPERATOR_ID};
 use crate::limits::RUNNING_CALLS_TIME;
 use crate::output::{Output, Record, note};
 
-/// Reports on standard error, because standard output may have a new secret.
+/// Pauses the outbound flows of `id`, and lists what it has made. It reports on standard error, because standard
+/// output may have a new secret. Fails if some flows may still run, or a list cannot be read.
 pub(crate) async fn contain(channel: &Authorized, id: &str) -> Result<(), Error> {
     let pause = ChangeFlowsRequest {
         creator: id.to_owned(),
         change: FlowChange::Pause.into(),
         ..Default::default()
     };
+
     let first = rpc::call(channel, &pause).await.unwrap_or_default();
-    // A call of the thief may have been under way.
+    // A call of the thief may still have been in flight, so the flows are paused once more.
     sleep(RUNNING_CALLS_TIME).await;
     let second = rpc::call(channel, &pause).await;
 
@@ -31,6 +33,7 @@ pub(crate) async fn contain(channel: &Authorized, id: &str) -> Result<(), Error>
     if let Ok(keys) = &keys {
         report_keys(keys, id);
     }
+
     let second = second.map_err(|status| {
         Error::Other(format!(
             "the secret has ended, but some flows may still run: {}; repeat that part with: tercet flow pause --creator {id}",
@@ -39,7 +42,7 @@ pub(crate) async fn contain(channel: &Authorized, id: &str) -> Result<(), Error>
     })?;
 
     let stopped: BTreeSet<String> = first.sources.into_iter().chain(second.sources).collect();
-    for redrive in stopped.iter().filter(|source| source.ends_with(":redrive")) {
+    for redrive in stopped.iter().filter(|source| flow::is_redrive(source)) {
         note(&format!("{redrive} is cancelled"));
     }
     report_flows(channel, &keys?, id).await
@@ -68,6 +71,7 @@ async fn report_flows(channel: &Authorized, keys: &[Key], id: &str) -> Result<()
         flow::list(channel, ListFlowsRequest::default()).await.map_err(Error::status("flow"))?;
     let (own, mut others): (Vec<_>, Vec<_>) =
         flows.into_iter().partition(|flow| flow.creator == id || flow.changed_by == id);
+
     if own.is_empty() {
         note(&format!("{id} has made no flow that still exists"));
     }
@@ -82,6 +86,7 @@ async fn report_flows(channel: &Authorized, keys: &[Key], id: &str) -> Result<()
         let makers = [flow.creator.as_str(), &flow.changed_by];
         makers.iter().any(|maker| made.contains(maker) || is_gone(keys, maker, u64::MAX))
     });
+
     show(
         "These STILL RUN. Their creators are listed above, or were deleted. Stop each that you do not know with: \
          tercet flow pause SOURCE",
@@ -95,11 +100,9 @@ fn made_by<'a>(keys: &'a [Key], id: &'a str) -> BTreeSet<&'a str> {
     let mut found = BTreeSet::new();
     let mut makers = vec![id];
     while let Some(maker) = makers.pop() {
-        for key in keys
-            .iter()
-            .filter(|key| key.creator == maker || key.changed_by.iter().any(|it| it == maker))
-        {
-            if key.id != id && found.insert(key.id.as_str()) {
+        for key in keys {
+            let is_made = key.creator == maker || key.changed_by.iter().any(|it| it == maker);
+            if is_made && key.id != id && found.insert(key.id.as_str()) {
                 makers.push(&key.id);
             }
         }

@@ -77,6 +77,8 @@ const USAGE_EXIT_CODE: u8 = 2;
 const ERROR_EXIT_CODE: u8 = 3;
 
 /// Runs a command of [`command_line`]. `shard_reader` comes from the server, which has the state machine.
+///
+/// Fails only if `matches` is not of that command line. The errors of a command are printed, and become its exit code.
 pub fn run(
     matches: &clap::ArgMatches,
     shard_reader: &'static dyn tercet_backup::ShardReader,
@@ -87,7 +89,7 @@ pub fn run(
     Ok(run_command(credentials, Effect::of(matches), command))
 }
 
-/// Makes new files readable by their owner only. They hold keys, messages and accounts.
+/// Makes new files readable by their owner only. They contain keys, messages and accounts.
 pub fn restrict_file_modes() {
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
 }
@@ -107,16 +109,19 @@ pub fn run_command(
     restrict_file_modes();
     connection::set_credentials(credentials);
     safeguard::set_effect(effect);
+
     let filter = tracing_subscriber::EnvFilter::try_from_default_env();
     tracing_subscriber::fmt()
         .with_env_filter(filter.unwrap_or_else(|_| "error".into()))
         .with_writer(std::io::stderr)
         .init();
+
     let result = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
         .map_err(|source| Error::Io { what: "runtime".to_owned(), source })
         .and_then(|runtime| runtime.block_on(command));
+
     match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,

@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::output::{Confirmation, note};
 use crate::topic::all_subscriptions;
 
-/// Asks, unless there are no losses. Each is a sentence of this module. With `--yes` it only names them.
+/// Asks for confirmation if there are losses, which are sentences from this module. With `--yes` it only prints them.
 pub(crate) fn confirm(confirmation: Confirmation, losses: &[String]) -> Result<(), Error> {
     if losses.is_empty() {
         return Ok(());
@@ -16,6 +16,7 @@ pub(crate) fn confirm(confirmation: Confirmation, losses: &[String]) -> Result<(
     confirmation.confirm("Delete these messages?")
 }
 
+/// Prints each loss as a warning.
 pub(crate) fn warn(losses: &[String]) {
     for loss in losses {
         note(&format!("warning: {loss}"));

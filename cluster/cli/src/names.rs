@@ -4,6 +4,13 @@ use clap::{Arg, Command};
 
 use crate::safeguard;
 
+/// An ARN of SQS was given for a topic, or one of SNS for a queue.
+#[derive(Debug, thiserror::Error)]
+#[error("an ARN of {service} does not fit here")]
+struct WrongService {
+    service: &'static str,
+}
+
 /// The ids of the arguments that name a queue or a topic. Others do so if their value is called `QUEUE`.
 const NAME_ARGUMENTS: [&str; 2] = ["queue", "topic"];
 
@@ -18,12 +25,16 @@ fn accept_in_argument(argument: Arg) -> Arg {
     if !is_name {
         return argument;
     }
+
     let other_service = if argument.get_id() == "topic" { "sqs" } else { "sns" };
     argument.value_parser(move |text: &str| {
         if text.starts_with("arn:") && text.split(':').nth(2) == Some(other_service) {
-            return Err(format!("an ARN of {other_service} does not fit here"));
+            return Err(WrongService { service: other_service });
         }
-        host_in(text).into_iter().for_each(safeguard::note_host_of_url);
+
+        if let Some(host) = host_in(text) {
+            safeguard::note_host_of_url(host);
+        }
         Ok(name_in(text).to_owned())
     })
 }
@@ -36,16 +47,22 @@ fn host_in(text: &str) -> Option<&str> {
 
 /// The host in `HOST` or `HOST:PORT`.
 pub(crate) fn without_port(address: &str) -> &str {
-    let parts = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
-    parts.map_or(address, |(host, _)| host)
+    match address.rsplit_once(':') {
+        Some((host, port)) if port.parse::<u16>().is_ok() => host,
+        _ => address,
+    }
 }
 
 /// The name in a queue's URL, or in the ARN of a queue or topic. Any other text is returned as it is.
 fn name_in(text: &str) -> &str {
     if let Some(rest) = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")) {
-        let path = rest.trim_end_matches('/').split_once('/');
-        return path.and_then(|(_, path)| path.rsplit('/').next()).unwrap_or(text);
+        let host_and_path = rest.trim_end_matches('/');
+        return match host_and_path.rsplit_once('/') {
+            Some((_, name)) => name,
+            None => text,
+        };
     }
+
     // The ARN of a subscription has one more part, and does not stand for its topic.
     match text.split(':').collect::<Vec<_>>()[..] {
         ["arn", _partition, "sqs" | "sns", _region, _account, name] => name,

@@ -54,6 +54,34 @@ struct Field {
     is_unused: bool,
 }
 
+impl Field {
+    /// What stands before the value in the detailed view.
+    fn label(&self) -> String {
+        header(self.name).to_lowercase() + ":"
+    }
+}
+
+/// A cell of a table.
+struct Cell {
+    text: String,
+    is_number: bool,
+}
+
+/// The layout of a column of a table.
+#[derive(Clone, Copy, Default)]
+struct Column {
+    /// In characters.
+    width: usize,
+    has_number: bool,
+}
+
+impl Column {
+    fn pad(self, text: &str) -> String {
+        let width = self.width;
+        if self.has_number { format!("{text:>width$}") } else { format!("{text:<width$}") }
+    }
+}
+
 /// A row of a table.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Record(Vec<Field>);
@@ -146,10 +174,10 @@ impl Record {
     /// The record as text, with one `name: value` line for each field.
     pub(crate) fn details(&self, output: Output) -> String {
         let fields = self.0.iter().filter(|field| output == Output::Wide || !field.is_unused);
-        let label = |field: &Field| header(field.name).to_lowercase() + ":";
-        let width = fields.clone().map(|field| label(field).len()).max().unwrap_or_default();
+        let width = fields.clone().map(|field| field.label().len()).max().unwrap_or_default();
+
         let lines = fields.map(|field| {
-            let line = format!("{:<width$}  {}", label(field), printable(&field.text));
+            let line = format!("{:<width$}  {}", field.label(), printable(&field.text));
             line.trim_end().to_owned()
         });
         lines.collect::<Vec<_>>().join("\n")
@@ -174,62 +202,74 @@ impl Output {
         if self == Self::Json {
             return records.iter().try_for_each(|record| writeln!(stdout, "{}", record.json()));
         }
+
         let table = self.table(records);
-        let rows = if is_first {
-            Some(table.as_str())
-        } else {
-            table.split_once('\n').map(|(_, rows)| rows)
-        };
-        writeln!(stdout, "{}", rows.unwrap_or_default())
+        if is_first {
+            return writeln!(stdout, "{table}");
+        }
+        let (_header, rows) = table.split_once('\n').unwrap_or_default();
+        writeln!(stdout, "{rows}")
     }
 
     /// Prints one record with all its fields.
     pub fn details(self, record: &Record) {
-        out(&if self == Self::Json { record.json().to_string() } else { record.details(self) });
+        if self == Self::Json {
+            out(&record.json().to_string());
+        } else {
+            out(&record.details(self));
+        }
     }
 
     /// Prints the result of a change: a sentence for people, a record for scripts.
     pub fn result(self, text: &str, record: &Record) {
-        out(&if self == Self::Json {
-            record.json().to_string()
+        if self == Self::Json {
+            out(&record.json().to_string());
         } else {
-            safeguard::with_cluster_in_hints(text)
-        });
+            out(&safeguard::with_cluster_in_hints(text));
+        }
     }
 
     /// Aligned columns below a header. Numbers are aligned to the right.
     pub fn table(self, records: &[Record]) -> String {
-        let is_shown = |field: &&Field| self != Self::Text || !field.is_wide;
         let Some(first) = records.first() else { return String::new() };
-        let headers = first.0.iter().filter(is_shown).map(|field| (header(field.name), false));
-        // Each cell is its text, and whether it is a number.
-        let mut rows: Vec<Vec<(String, bool)>> = vec![headers.collect()];
-        rows.extend(records.iter().map(|record| {
-            let fields = record.0.iter().filter(is_shown);
-            fields.map(|field| (printable(&field.text), field.json.is_number())).collect()
-        }));
-        let columns = rows.iter().map(Vec::len).max().unwrap_or_default();
-        let width = |column: usize| {
-            let cells = rows.iter().filter_map(|row| row.get(column));
-            cells.map(|(text, _)| text.chars().count()).max().unwrap_or_default()
-        };
-        let widths: Vec<usize> = (0..columns).map(width).collect();
-        let is_number = |column: usize| {
-            rows.iter().skip(1).filter_map(|row| row.get(column)).any(|(_, is_number)| *is_number)
-        };
-        let lines = rows.iter().enumerate().map(|(row_index, row)| {
-            let cells = row.iter().zip(&widths).enumerate().map(|(column, ((text, _), width))| {
-                if is_number(column) {
-                    format!("{text:>width$}")
-                } else {
-                    format!("{text:<width$}")
-                }
+
+        let headers = self
+            .shown_fields(first)
+            .map(|field| Cell { text: header(field.name), is_number: false });
+        let mut rows: Vec<Vec<Cell>> = vec![headers.collect()];
+        for record in records {
+            let cells = self.shown_fields(record).map(|field| Cell {
+                text: printable(&field.text),
+                is_number: field.json.is_number(),
             });
+            rows.push(cells.collect());
+        }
+
+        let columns = columns_of(&rows);
+        let lines = rows.iter().enumerate().map(|(row_index, row)| {
+            let cells = row.iter().zip(&columns).map(|(cell, column)| column.pad(&cell.text));
             let line = cells.collect::<Vec<_>>().join("  ").trim_end().to_owned();
             if row_index == 0 { format!("{HEADER}{line}{HEADER:#}") } else { line }
         });
         lines.collect::<Vec<_>>().join("\n")
     }
+
+    fn shown_fields(self, record: &Record) -> impl Iterator<Item = &Field> {
+        record.0.iter().filter(move |field| self != Self::Text || !field.is_wide)
+    }
+}
+
+fn columns_of(rows: &[Vec<Cell>]) -> Vec<Column> {
+    let count = rows.iter().map(Vec::len).max().unwrap_or_default();
+    let mut columns = vec![Column::default(); count];
+
+    for row in rows {
+        for (column, cell) in columns.iter_mut().zip(row) {
+            column.width = column.width.max(cell.text.chars().count());
+            column.has_number |= cell.is_number;
+        }
+    }
+    columns
 }
 
 /// Marks the columns that are empty in all records, so that a table shows them only with `-o wide`.
@@ -237,6 +277,7 @@ pub(crate) fn without_empty_columns(mut records: Vec<Record>) -> Vec<Record> {
     let fields = records.iter().flat_map(|record| &record.0);
     let used: BTreeSet<&'static str> =
         fields.filter(|field| field.text != "-").map(|field| field.name).collect();
+
     for field in records.iter_mut().flat_map(|record| &mut record.0) {
         field.is_wide |= !used.contains(field.name);
     }
@@ -337,6 +378,7 @@ impl Confirmation {
         if self.yes {
             return Ok(());
         }
+
         let question = match safeguard::cluster_name() {
             Some(cluster) => format!("[{cluster}] {question}"),
             None => question.to_owned(),
@@ -344,6 +386,7 @@ impl Confirmation {
         if !Self::is_possible() {
             return Err(Error::Other(format!("{question} Confirm it with --yes")));
         }
+
         let _ = write!(stderr().lock(), "{question} [y/N] ");
         let mut answer = String::new();
         let _ = stdin().lock().read_line(&mut answer);

@@ -11,8 +11,8 @@ use crate::status::ClusterView;
 use crate::target::CommonOptions;
 use crate::{admin, safeguard, settings};
 
-/// All problems. The command judges the nodes by itself, because none may answer, and the queue knows nothing of the
-/// payment server. A queue node adds the rest.
+/// All problems, sorted by urgency. The command checks the health of the nodes itself, because none may respond, and
+/// the queue server knows nothing of the payment server. A queue node supplies the other problems.
 pub(crate) async fn fetch(options: &CommonOptions, view: &ClusterView) -> Vec<Problem> {
     let mut problems = problem_list::of_cluster(&view.health);
 
@@ -34,6 +34,7 @@ pub(crate) async fn fetch(options: &CommonOptions, view: &ClusterView) -> Vec<Pr
             problems.push(Problem { severity: CRITICAL.to_owned(), ..unknown });
         }
     }
+
     for kind in [NodeKind::Queue, NodeKind::App] {
         problems.extend(compare_settings(view, kind).await);
     }
@@ -43,10 +44,11 @@ pub(crate) async fn fetch(options: &CommonOptions, view: &ClusterView) -> Vec<Pr
     for problem in &mut problems {
         problem.advice = safeguard::add_flags(&problem.advice, &flags);
         if !flags.is_empty() {
-            // Only the beginning is looked at, because the rest may have the name of a tenant.
+            // Only the first word is replaced, because the rest may contain the name of a tenant.
             problem.command = problem.command.replacen("tercet", &format!("tercet {flags}"), 1);
         }
     }
+
     problems
 }
 
@@ -58,7 +60,11 @@ async fn compare_settings(view: &ClusterView, kind: NodeKind) -> Option<Problem>
     let names =
         settings::differing(installed.filter_map(|node| view.addresses.get(node)).collect()).await;
 
-    (!names.is_empty()).then(|| Problem {
+    if names.is_empty() {
+        return None;
+    }
+
+    Some(Problem {
         advice: "Install the current bundles on all hosts.".to_owned(),
         command: "tercet cluster settings".to_owned(),
         ..warning(format!("the {kind} nodes differ in {}", names.join(", ")))
@@ -74,7 +80,7 @@ fn warning(reason: String) -> Problem {
     Problem { reason, ..ProblemKind::ClusterWarning.problem() }
 }
 
-/// The list of a queue node that answers. One that is cut off knows least, so it comes last.
+/// Asks a responding queue node for its list. The node with the fewest replicas that are cut off knows most.
 async fn ask_queue_node(view: &ClusterView, ungrouped: bool) -> Result<ListProblemsReply, Error> {
     let nodes = view.nodes.iter().filter(|it| NodeEntry::kind_of(&it.node) == NodeKind::Queue);
     let responding = nodes.filter_map(|node| {
@@ -87,14 +93,16 @@ async fn ask_queue_node(view: &ClusterView, ungrouped: bool) -> Result<ListProbl
     rpc::call(&channel, &ListProblemsRequest { ungrouped }).await.map_err(Error::status(address))
 }
 
+/// A problem as the page of `cluster status` shows it.
 pub(crate) fn paragraph(problem: &Problem) -> String {
     let Problem { severity, reason, details, advice, command, .. } = problem;
-    let colour = if severity == "critical" { BAD } else { WARNING };
+    let colour = if severity == CRITICAL { BAD } else { WARNING };
     let body = [details, advice, command].into_iter().filter(|line| !line.is_empty());
     let body: Vec<String> = body.map(|line| format!("\n  {}", printable(line))).collect();
     format!("{colour}{severity}{colour:#}: {}{}", printable(reason), body.concat())
 }
 
+/// A problem for scripts.
 pub(crate) fn record(problem: &Problem) -> Record {
     Record::default()
         .with("kind", problem.kind.as_str())

@@ -1,5 +1,7 @@
 //! `tercet quota`: limits for all queues and topics with names that match a pattern.
 
+use std::num::ParseIntError;
+
 use clap::{Args, Subcommand};
 use tercet_proto::admin::v1::{
     DeleteQuotaRequest, ListQuotasRequest, PushDestinations, Quota, QuotaStatus, SetQuotaRequest,
@@ -11,7 +13,7 @@ use tonic::Status;
 use crate::error::Error;
 use crate::output::Record;
 use crate::target::CommonOptions;
-use crate::units::{self, format_bytes};
+use crate::units::{self, UnitError, format_bytes};
 
 /// Commands of `tercet quota`.
 #[derive(Debug, Subcommand)]
@@ -61,12 +63,11 @@ pub(crate) struct LimitOptions {
 
 impl LimitOptions {
     fn apply_to(self, quota: Quota) -> Quota {
-        let merge = |new: Option<Limit>, old| new.map_or(old, |limit| limit.max);
         Quota {
             pattern: quota.pattern,
-            max_queues: merge(self.queues, quota.max_queues),
-            max_stored_bytes: merge(self.stored_bytes, quota.max_stored_bytes),
-            max_sends_per_s: merge(self.sends_per_second, quota.max_sends_per_s),
+            max_queues: changed(self.queues, quota.max_queues),
+            max_stored_bytes: changed(self.stored_bytes, quota.max_stored_bytes),
+            max_sends_per_s: changed(self.sends_per_second, quota.max_sends_per_s),
             push_to: match self.push_to.as_deref() {
                 None => quota.push_to,
                 Some("anywhere") => None,
@@ -86,27 +87,50 @@ struct Limit {
     max: Option<u64>,
 }
 
-fn parse_count(text: &str) -> Result<Limit, String> {
-    let max = (text != "none").then(|| text.parse()).transpose();
-    Ok(Limit { max: max.map_err(|error| format!("{error}; write a whole number, or none"))? })
+/// A limit after the command. Without its flag, it stays as it is.
+fn changed(flag: Option<Limit>, old: Option<u64>) -> Option<u64> {
+    match flag {
+        Some(limit) => limit.max,
+        None => old,
+    }
 }
 
-fn parse_size(text: &str) -> Result<Limit, String> {
-    let max = (text != "none").then(|| units::bytes(text)).transpose();
-    Ok(Limit { max: max.map_err(|error| format!("{error}, or none"))? })
+/// Why the value of a flag is no limit.
+#[derive(Debug, thiserror::Error)]
+enum LimitError {
+    #[error("{0}; write a whole number, or none")]
+    Count(#[from] ParseIntError),
+    #[error("{0}, or none")]
+    Size(#[from] UnitError),
+}
+
+fn parse_count(text: &str) -> Result<Limit, LimitError> {
+    if text == "none" {
+        return Ok(Limit { max: None });
+    }
+    Ok(Limit { max: Some(text.parse()?) })
+}
+
+fn parse_size(text: &str) -> Result<Limit, LimitError> {
+    if text == "none" {
+        return Ok(Limit { max: None });
+    }
+    Ok(Limit { max: Some(units::bytes(text)?) })
 }
 
 /// Runs a command.
 pub(crate) async fn run(options: &CommonOptions, command: QuotaCommand) -> Result<bool, Error> {
     let output = options.output;
-    let to_error = |status: Status| Error::call::<&str>("quota")(status.message());
+    let to_error = Error::status("quota");
     let channel = options.cluster.queue_channel().await?;
+
     match command {
         QuotaCommand::Set { pattern, limits } => {
             let quotas = list(&channel).await.map_err(to_error)?;
             let mut quotas = quotas.into_iter().filter_map(|status| status.quota);
             let old = quotas.find(|quota| quota.pattern == pattern);
             let quota = limits.apply_to(old.unwrap_or(Quota { pattern, ..Quota::default() }));
+
             let record = limits_record(&quota);
             rpc::call(&channel, &SetQuotaRequest { quota: Some(quota) }).await.map_err(to_error)?;
             output.details(&record);

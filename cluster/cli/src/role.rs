@@ -148,6 +148,7 @@ pub(crate) async fn run(options: &CommonOptions, command: RoleCommand) -> Result
                 subject,
                 max_session_s: seconds_of(max_session),
             });
+
             let created = rpc::call(&channel, &CreateRoleRequest { name, trust, grants }).await;
             let arn = created.map_err(to_error)?.arn;
             output.result(&arn, &Record::default().with("arn", arn.as_str()));

@@ -49,6 +49,7 @@ impl Effect {
             last_word = word;
             matches = inner;
         }
+
         let is_dry_run = matches!(matches.try_get_one::<bool>("dry_run"), Ok(Some(true)));
         // The dry run of a redrive is a job in the cluster, but it moves nothing.
         if is_dry_run || READING_COMMANDS.contains(&last_word) {
@@ -135,10 +136,12 @@ pub(crate) fn with_cluster_in_hints(text: &str) -> String {
 pub(crate) fn add_flags(text: &str, flags: &str) -> String {
     let mut parts = text.split("tercet ");
     let mut result = parts.next().unwrap_or_default().to_owned();
+
     for part in parts {
         let is_command = result.is_empty() || result.ends_with(": ") || result.ends_with('`');
         let is_local = LOCAL_COMMANDS.iter().any(|command| part.starts_with(command));
         let has_cluster = ["--context", "--server", "--dir"].iter().any(|flag| part.contains(flag));
+
         result.push_str("tercet ");
         if is_command && !is_local && !has_cluster && !flags.is_empty() {
             result.push_str(flags);

@@ -80,7 +80,9 @@ pub(crate) struct ScheduleName {
 
 /// Runs a command.
 pub(crate) async fn run(options: &CommonOptions, command: ScheduleCommand) -> Result<bool, Error> {
-    let (client, output) = (options.cluster.queue_client().await?, options.output);
+    let client = options.cluster.queue_client().await?;
+    let output = options.output;
+
     match command {
         ScheduleCommand::Create {
             queue,
@@ -93,11 +95,18 @@ pub(crate) async fn run(options: &CommonOptions, command: ScheduleCommand) -> Re
             group,
         } => {
             let cron = cron.unwrap_or_else(|| format!("@every {}", every.unwrap_or_default()));
-            let (record, body) = (named(&queue, &name), body.into());
-            let schedule =
-                Schedule { name: name.clone(), cron, time_zone, body, attributes, group };
+            let record = named(&queue, &name);
+            let schedule = Schedule {
+                name: name.clone(),
+                cron,
+                time_zone,
+                body: body.into(),
+                attributes,
+                group,
+            };
             let next_ms = client.put_schedule(&queue, schedule).await;
             let next_ms = next_ms.map_err(Error::queue(&queue))?;
+
             let next = format_time_ms(next_ms);
             let text = format!("schedule {name} of queue {queue} is due next at {next}");
             output.result(&text, &record.with_time("next_ms", next_ms));
@@ -128,6 +137,7 @@ async fn run_now(
     ScheduleName { queue, name }: ScheduleName,
 ) -> Result<bool, Error> {
     let run = client.run_schedule(&queue, &name).await.map_err(Error::queue(&queue))?;
+
     let id = run.message_id;
     let text = if run.duplicate {
         format!("nothing was sent: message {id} still holds the unique key of schedule {name}")
@@ -180,18 +190,20 @@ fn named(queue: &str, name: &str) -> Record {
 }
 
 fn records(queue: &str, schedules: Vec<ScheduleStatus>) -> Vec<Record> {
-    let record = |ScheduleStatus { schedule, next_ms, last_ms, paused }| {
-        let Schedule { name, cron, time_zone, body, attributes, group } =
-            schedule.unwrap_or_default();
-        let record = named(queue, &name)
-            .with("cron", cron)
-            .with("time_zone", time_zone)
-            .with_time("next_ms", next_ms)
-            .with_time("last_ms", last_ms)
-            .with("paused", paused)
-            .with("group", group)
-            .wide();
-        with_content(record, &attributes, &body)
-    };
-    schedules.into_iter().map(record).collect()
+    schedules.into_iter().map(|status| record(queue, status)).collect()
+}
+
+fn record(queue: &str, status: ScheduleStatus) -> Record {
+    let ScheduleStatus { schedule, next_ms, last_ms, paused } = status;
+    let Schedule { name, cron, time_zone, body, attributes, group } = schedule.unwrap_or_default();
+
+    let record = named(queue, &name)
+        .with("cron", cron)
+        .with("time_zone", time_zone)
+        .with_time("next_ms", next_ms)
+        .with_time("last_ms", last_ms)
+        .with("paused", paused)
+        .with("group", group)
+        .wide();
+    with_content(record, &attributes, &body)
 }

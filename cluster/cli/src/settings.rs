@@ -40,15 +40,16 @@ pub(crate) async fn show(options: &CommonOptions) -> Result<bool, Error> {
 
     for kind in [NodeKind::Queue, NodeKind::App] {
         let nodes = cluster.of(kind);
+        let replies = join_all(nodes.iter().map(|node| fetch(&node.grpc))).await;
+
         let mut answers = Vec::new();
-        for (entry, answer) in
-            nodes.iter().zip(join_all(nodes.iter().map(|node| fetch(&node.grpc))).await)
-        {
-            match answer {
+        for (entry, reply) in nodes.iter().zip(replies) {
+            match reply {
                 Ok(settings) => answers.push((host_name(&entry.node), settings)),
                 Err(error) => note(&format!("node {} is left out: {error}", entry.node)),
             }
         }
+
         is_complete &= answers.len() == nodes.len();
         records.extend(compare(kind, &answers, nodes.len()));
     }

@@ -28,10 +28,14 @@ use crate::time::{own_clock_warning, own_time_ms};
 use crate::units::{SECONDS_PER_DAY, format_bytes, format_duration_ms};
 use crate::warnings::warnings;
 
-/// The page shows so many queues, unless it is wide.
+/// The number of queues that the page shows, unless it is wide.
 const FULLEST_QUEUES: usize = 10;
 /// Pause between two checks of `cluster status --wait`.
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The highest committed index that any node reports for each shard. The key includes the state
+/// machine, because the queue server and the payment server number their shards separately.
+type CommittedIndexes = BTreeMap<(&'static str, u32), u64>;
 
 /// The statuses of all nodes.
 #[derive(Clone, Debug)]
@@ -57,6 +61,7 @@ impl ClusterView {
         )
         .await;
         let queues = fetch_queues(cluster.of(NodeKind::Queue), &queue).await;
+
         let mut view = Self::new(queue, app, queues);
         view.health.warnings.extend(own_clock_warning(&view.nodes, own_time_ms()));
         view.addresses =
@@ -79,9 +84,14 @@ impl ClusterView {
                 views.iter().map(|view| (view.node.as_str(), &view.reply)).collect();
             health.add_nodes(kind, &states);
         }
+
         let queues = queues.into_iter().map(|queue| (queue.queue.clone(), queue));
         let nodes: Vec<NodeView> = queue.into_iter().chain(app).collect();
-        health.warnings.extend(warnings(&nodes).iter().map(|line| with_hosts(line)));
+        for mut warning in warnings(&nodes) {
+            warning.reason = with_hosts(&warning.reason);
+            health.warnings.push(warning);
+        }
+
         Self {
             health,
             problems: Vec::new(),
@@ -96,13 +106,12 @@ impl ClusterView {
         self.health.is_healthy()
     }
 
-    /// The problems that `tercet cluster accept-time` ends, on the app's nodes or on the others.
-    pub(crate) fn problems_of_time(&self, is_app: bool) -> impl Iterator<Item = &str> {
-        let command = if is_app { "accept-time --app" } else { "accept-time" };
-        let reasons = self.health.reasons.iter().map(String::as_str);
-        reasons.filter(move |reason| reason.ends_with(command))
+    /// The problems of one kind of nodes that `tercet cluster accept-time` ends.
+    pub(crate) fn problems_of_time(&self, kind: NodeKind) -> impl Iterator<Item = String> {
+        self.health.time_reasons(kind).map(ToString::to_string)
     }
 
+    /// Whether the nodes are healthy, and no problem is critical.
     fn is_fine(&self) -> bool {
         self.is_healthy() && self.problems.iter().all(|problem| problem.severity != CRITICAL)
     }
@@ -130,42 +139,49 @@ impl ClusterView {
     /// then.
     pub(crate) fn node_records(&self, before: Option<&Self>) -> Vec<Record> {
         let committed = self.committed_indexes();
-        let record = |view: &NodeView| {
-            let status = view.reply.clone().unwrap_or_default();
-            let shards = &status.shards;
-            let leads = shards.iter().filter(|shard| shard.role() == Role::Leader).count();
-            let behind =
-                shards.iter().map(|shard| entries_behind(&committed, &view.node, shard)).max();
-            let applied = |view: &NodeView| {
-                let status = view.reply.as_ref().ok()?;
-                Some(status.shards.iter().map(|shard| shard.applied_index).sum::<u64>())
-            };
-            let rate = before.and_then(|before| {
-                let earlier = before.nodes.iter().find(|earlier| earlier.node == view.node)?;
-                Some(rate(applied(view)?, applied(earlier)?, self.fetched_at - before.fetched_at))
-            });
-            let is_up = view.reply.is_ok();
-            let fsync = status.fsync.unwrap_or_default();
-            let record = Record::default()
-                .with("host", self.addresses.get(&view.node).map(|address| host_of(address)))
-                .with("node", view.node.as_str())
-                .with_text("up", is_up, if is_up { "up" } else { "down" })
-                .with_text("leads", leads, format!("{leads} of {}", shards.len()))
-                .with("behind", behind.unwrap_or_default())
-                .with("entries_per_s", rate)
-                .with_text("fsync_p50_us", fsync.p50_us, format_us(fsync.p50_us))
-                .with_text("fsync_p99_us", fsync.p99_us, format_us(fsync.p99_us))
-                .with_text(
-                    "disk_free_bytes",
-                    status.disk_free_bytes,
-                    format_bytes(status.disk_free_bytes),
-                )
-                .with("version", status.version.as_str())
-                .with("problems", problems(view).join("; "));
-            let record = with_details(record, &status);
-            if is_up { record } else { record.unknown_except(&["host", "node", "up", "problems"]) }
-        };
-        self.nodes.iter().map(record).collect()
+        self.nodes.iter().map(|view| self.node_record(view, &committed, before)).collect()
+    }
+
+    fn node_record(
+        &self,
+        view: &NodeView,
+        committed: &CommittedIndexes,
+        before: Option<&Self>,
+    ) -> Record {
+        let is_up = view.reply.is_ok();
+        let status = view.reply.clone().unwrap_or_default();
+        let shards = &status.shards;
+        let leads = shards.iter().filter(|shard| shard.role() == Role::Leader).count();
+        let behind = shards.iter().map(|shard| entries_behind(committed, &view.node, shard)).max();
+        let entries_per_s = before.and_then(|before| self.entries_per_s(view, before));
+        let fsync = status.fsync.unwrap_or_default();
+
+        let record = Record::default()
+            .with("host", self.addresses.get(&view.node).map(|address| host_of(address)))
+            .with("node", view.node.as_str())
+            .with_text("up", is_up, if is_up { "up" } else { "down" })
+            .with_text("leads", leads, format!("{leads} of {}", shards.len()))
+            .with("behind", behind.unwrap_or_default())
+            .with("entries_per_s", entries_per_s)
+            .with_text("fsync_p50_us", fsync.p50_us, format_us(fsync.p50_us))
+            .with_text("fsync_p99_us", fsync.p99_us, format_us(fsync.p99_us))
+            .with_text(
+                "disk_free_bytes",
+                status.disk_free_bytes,
+                format_bytes(status.disk_free_bytes),
+            )
+            .with("version", status.version.as_str())
+            .with("problems", problems(view).join("; "));
+        let record = with_details(record, &status);
+
+        if is_up { record } else { record.unknown_except(&["host", "node", "up", "problems"]) }
+    }
+
+    /// The rate at which a node has applied entries since `before`, if it has responded both times.
+    fn entries_per_s(&self, view: &NodeView, before: &Self) -> Option<u64> {
+        let earlier = before.nodes.iter().find(|earlier| earlier.node == view.node)?;
+        let elapsed = self.fetched_at - before.fetched_at;
+        Some(rate(applied_entries(view)?, applied_entries(earlier)?, elapsed))
     }
 
     /// Each replica, with the name of its node.
@@ -178,7 +194,8 @@ impl ClusterView {
     fn replica_records(&self, node: &NodeView) -> Vec<Record> {
         let committed = self.committed_indexes();
         let shards = node.reply.as_ref().map(|status| status.shards.as_slice()).unwrap_or_default();
-        let record = |shard: &ShardStatus| {
+
+        let records = shards.iter().map(|shard| {
             Record::default()
                 .with_text("node", node.node.as_str(), host_name(&node.node))
                 .with("shard", shard.shard)
@@ -197,8 +214,8 @@ impl ClusterView {
                 .with("read_only", shard.read_only)
                 .with("restored", shard.restored)
                 .with("lost_records", shard.lost_records)
-        };
-        shards.iter().map(record).collect()
+        });
+        records.collect()
     }
 
     /// One record for each shard, as its leader describes it.
@@ -212,58 +229,47 @@ impl ClusterView {
                 *leader = Some(shard);
             }
         }
-        let record = |((state_machine, shard), leader): (&(&str, u32), &Option<&ShardStatus>)| {
-            let members = leader.map(ShardMembers::from_status).unwrap_or_default();
-            Record::default()
-                .with("shard", *shard)
-                .with("machine", *state_machine)
-                .with_text("leader", members.leader.clone(), host_names([&members.leader]))
-                .with_text(
-                    "voters",
-                    Vec::from_iter(members.voters.clone()),
-                    host_names(&members.voters),
-                )
-                .with_text(
-                    "learners",
-                    Vec::from_iter(members.learners.clone()),
-                    host_names(&members.learners),
-                )
-                .with("term", leader.map(|leader| leader.term))
-                .with("committed", leader.map(|leader| leader.committed_index))
-        };
-        leaders.iter().map(record).collect()
+
+        leaders
+            .into_iter()
+            .map(|((machine, shard), leader)| shard_record(machine, shard, leader))
+            .collect()
     }
 
     /// One record for each queue, the fullest first. If an earlier view is given, the records include the rates since
     /// then.
     pub(crate) fn queue_records(&self, before: Option<&Self>) -> Vec<Record> {
-        let record = |queue: &QueueOverview| {
-            let earlier =
-                before.and_then(|before| Some((before, before.queues.get(&queue.queue)?)));
-            let rate = |count: fn(&QueueOverview) -> u64| {
-                earlier.map(|(before, earlier)| {
-                    rate(count(queue), count(earlier), self.fetched_at - before.fetched_at)
-                })
-            };
-            Record::default()
-                .with("queue", queue.queue.as_str())
-                .with("shard", queue.shard)
-                .with("visible", queue.visible)
-                .with("in_flight", queue.leased)
-                .with("delayed", queue.delayed)
-                .with_duration("oldest_ms", queue.oldest_ms)
-                .with("in_per_s", rate(|queue| queue.sent))
-                .with("out_per_s", rate(|queue| queue.acked))
-                .with("dead_lettered", queue.dead_lettered)
-                .with("redelivered", queue.redelivered)
-                .with("sent", queue.sent)
-                .wide()
-                .with("acked", queue.acked)
-                .wide()
-        };
         let mut queues: Vec<&QueueOverview> = self.queues.values().collect();
         queues.sort_by_key(|queue| Reverse(queue.visible + queue.leased));
-        queues.into_iter().map(record).collect()
+        queues.into_iter().map(|queue| self.queue_record(queue, before)).collect()
+    }
+
+    fn queue_record(&self, queue: &QueueOverview, before: Option<&Self>) -> Record {
+        let mut in_per_s = None;
+        let mut out_per_s = None;
+        if let Some(before) = before
+            && let Some(earlier) = before.queues.get(&queue.queue)
+        {
+            let elapsed = self.fetched_at - before.fetched_at;
+            in_per_s = Some(rate(queue.sent, earlier.sent, elapsed));
+            out_per_s = Some(rate(queue.acked, earlier.acked, elapsed));
+        }
+
+        Record::default()
+            .with("queue", queue.queue.as_str())
+            .with("shard", queue.shard)
+            .with("visible", queue.visible)
+            .with("in_flight", queue.leased)
+            .with("delayed", queue.delayed)
+            .with_duration("oldest_ms", queue.oldest_ms)
+            .with("in_per_s", in_per_s)
+            .with("out_per_s", out_per_s)
+            .with("dead_lettered", queue.dead_lettered)
+            .with("redelivered", queue.redelivered)
+            .with("sent", queue.sent)
+            .wide()
+            .with("acked", queue.acked)
+            .wide()
     }
 
     /// The whole view as JSON, for scripts.
@@ -273,13 +279,16 @@ impl ClusterView {
             node["shards"] = self.replica_records(view).iter().map(Record::json).collect();
             node
         });
-        let is_queue = |view: &&NodeView| NodeEntry::kind_of(&view.node) == NodeKind::Queue;
-        let queue_nodes: Vec<NodeView> = self.nodes.iter().filter(is_queue).cloned().collect();
+
+        let queue_nodes =
+            self.nodes.iter().filter(|view| NodeEntry::kind_of(&view.node) == NodeKind::Queue);
+        let queue_nodes: Vec<NodeView> = queue_nodes.cloned().collect();
         let shards = admin::placement(&queue_nodes).shards;
-        let placement = |(shard, members): (&u32, &ShardMembers)| {
+        let placement = shards.iter().map(|(shard, members)| {
             let ShardMembers { leader, voters, learners } = members;
             json!({"shard": shard, "leader": leader, "voters": voters, "learners": learners})
-        };
+        });
+
         json!({
             "health": self.health.summary(),
             "is_unreachable": self.health.is_unreachable(),
@@ -288,14 +297,12 @@ impl ClusterView {
             "problems": self.problems.iter().map(|it| crate::problems::record(it).json()).collect::<Vec<_>>(),
             "backup": self.health.backup.as_ref().map(backup_json),
             "nodes": nodes.collect::<Vec<_>>(),
-            "placement": shards.iter().map(placement).collect::<Vec<_>>(),
+            "placement": placement.collect::<Vec<_>>(),
             "queues": self.queue_records(None).iter().map(Record::json).collect::<Vec<_>>(),
         })
     }
 
-    /// The highest committed index that any node reports for each shard. The key includes the state
-    /// machine, because the queue server and the payment server number their shards separately.
-    fn committed_indexes(&self) -> BTreeMap<(&'static str, u32), u64> {
+    fn committed_indexes(&self) -> CommittedIndexes {
         let mut committed = BTreeMap::new();
         for (node, shard) in self.replicas() {
             let known: &mut u64 =
@@ -323,6 +330,7 @@ impl ClusterView {
             queues.truncate(FULLEST_QUEUES);
         }
         parts.push(output.table(&queues));
+
         if self.health.is_unavailable && !queues.is_empty() {
             parts.push("The counts in a shard that does not serve may be out of date.".to_owned());
         }
@@ -336,6 +344,28 @@ impl ClusterView {
         parts.retain(|part| !part.is_empty());
         parts.join("\n\n")
     }
+}
+
+fn shard_record(state_machine: &str, shard: u32, leader: Option<&ShardStatus>) -> Record {
+    let members = leader.map(ShardMembers::from_status).unwrap_or_default();
+    Record::default()
+        .with("shard", shard)
+        .with("machine", state_machine)
+        .with_text("leader", members.leader.clone(), host_names([&members.leader]))
+        .with_text("voters", Vec::from_iter(members.voters.clone()), host_names(&members.voters))
+        .with_text(
+            "learners",
+            Vec::from_iter(members.learners.clone()),
+            host_names(&members.learners),
+        )
+        .with("term", leader.map(|leader| leader.term))
+        .with("committed", leader.map(|leader| leader.committed_index))
+}
+
+/// The sum of the applied indexes of a node's replicas, if the node has responded.
+fn applied_entries(view: &NodeView) -> Option<u64> {
+    let status = view.reply.as_ref().ok()?;
+    Some(status.shards.iter().map(|shard| shard.applied_index).sum())
 }
 
 fn host_names<'a>(nodes: impl IntoIterator<Item = &'a String>) -> String {
@@ -358,6 +388,7 @@ fn backup_lines(BackupHealth { status, age_ms }: &BackupHealth) -> Vec<String> {
             format_duration_ms(age_ms / 1000 * 1000)
         ),
     };
+
     let errors =
         [&status.error, &status.expiry_error].into_iter().filter(|error| !error.is_empty());
     std::iter::once(last).chain(errors.map(|error| format!("  backup error: {error}"))).collect()
@@ -378,8 +409,11 @@ fn backup_json(BackupHealth { status, age_ms }: &BackupHealth) -> Value {
 /// What a node reports of itself besides its shards. Only scripts and wide tables show it.
 fn with_details(record: Record, status: &StatusReply) -> Record {
     let scrub = status.scrub.unwrap_or_default();
-    let certificate = status.certificate.clone();
-    let days = |seconds: u64| seconds / SECONDS_PER_DAY;
+    let certificate = status.certificate.as_ref();
+    let days_left = certificate.map(|it| it.seconds_left / SECONDS_PER_DAY);
+    let authority_days_left = certificate.map(|it| it.authority_seconds_left / SECONDS_PER_DAY);
+    let reload_error = certificate.map(|it| it.reload_error.as_str()).unwrap_or_default();
+
     record
         .with("zone", status.zone.as_str())
         .wide()
@@ -397,22 +431,13 @@ fn with_details(record: Record, status: &StatusReply) -> Record {
         .wide()
         .with_time("scrub_passed_ms", scrub.passed_ms)
         .wide()
-        .with(
-            "certificate_days_left",
-            certificate.as_ref().map(|certificate| days(certificate.seconds_left)),
-        )
+        .with("certificate_days_left", days_left)
         .wide()
-        .with(
-            "authority_days_left",
-            certificate.as_ref().map(|certificate| days(certificate.authority_seconds_left)),
-        )
+        .with("authority_days_left", authority_days_left)
         .wide()
-        .with("certificate_renewed", certificate.as_ref().map(|certificate| certificate.renewed))
+        .with("certificate_renewed", certificate.map(|it| it.renewed))
         .wide()
-        .with(
-            "certificate_trouble",
-            certificate.map(|certificate| certificate.reload_error).unwrap_or_default(),
-        )
+        .with("certificate_trouble", reload_error)
         .wide()
 }
 
@@ -420,17 +445,23 @@ fn with_details(record: Record, status: &StatusReply) -> Record {
 fn problems(view: &NodeView) -> Vec<String> {
     let status = match &view.reply {
         Ok(status) => status,
-        Err(reason) => return vec![reason.clone()],
+        Err(error) => return vec![error.to_string()],
     };
-    let certificate =
-        status.certificate.as_ref().map(|certificate| certificate.reload_error.clone());
-    let shard_problems = status
-        .shards
-        .iter()
-        .flat_map(|shard| [&shard.halted, &shard.repairing, &shard.snapshot_error]);
-    let drained = status.drained.then(|| "drained".to_owned());
-    let problems = disk_problem(status).into_iter().chain(certificate).chain(drained);
-    problems.chain(shard_problems.cloned()).filter(|problem| !problem.is_empty()).collect()
+
+    let mut problems = Vec::from_iter(disk_problem(status));
+    if let Some(certificate) = &status.certificate {
+        problems.push(certificate.reload_error.clone());
+    }
+    if status.drained {
+        problems.push("drained".to_owned());
+    }
+    for shard in &status.shards {
+        problems
+            .extend([&shard.halted, &shard.repairing, &shard.snapshot_error].map(String::clone));
+    }
+
+    problems.retain(|problem| !problem.is_empty());
+    problems
 }
 
 /// Fetches the message counts of all queues. Several replicas report each queue, and the report of
@@ -442,6 +473,7 @@ pub(crate) async fn fetch_queues(nodes: &[NodeEntry], views: &[NodeView]) -> Vec
         let reply = timeout(STATUS_TIMEOUT, call).await.ok().flatten();
         (entry.node.as_str(), reply.map(tonic::Response::into_inner).unwrap_or_default().queues)
     }));
+
     // Each report is kept with the term in which its node leads the shard, or 0 if the node
     // follows.
     let mut queues: BTreeMap<String, (u64, QueueOverview)> = BTreeMap::new();
@@ -459,12 +491,16 @@ pub(crate) async fn fetch_queues(nodes: &[NodeEntry], views: &[NodeView]) -> Vec
 
 /// The term in which a node leads a shard; 0 if it does not.
 fn led_term(views: &[NodeView], node: &str, shard: u32) -> u64 {
-    let view = views.iter().find(|view| view.node == node);
-    let shards = view.and_then(|view| view.reply.as_ref().ok()).into_iter();
-    let replica = shards.flat_map(|status| &status.shards).find(|replica| replica.shard == shard);
-    replica.filter(|replica| replica.role() == Role::Leader).map_or(0, |replica| replica.term)
+    let Some(view) = views.iter().find(|view| view.node == node) else { return 0 };
+    let Ok(status) = &view.reply else { return 0 };
+
+    match status.shards.iter().find(|replica| replica.shard == shard) {
+        Some(replica) if replica.role() == Role::Leader => replica.term,
+        _ => 0,
+    }
 }
 
+/// The increase of a counter per second. It is 0 if the counter has begun again, as after a restart.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -476,11 +512,7 @@ fn rate(now: u64, before: u64, elapsed: Duration) -> u64 {
 }
 
 /// Committed entries that a replica has not applied.
-fn entries_behind(
-    committed: &BTreeMap<(&'static str, u32), u64>,
-    node: &str,
-    shard: &ShardStatus,
-) -> u64 {
+fn entries_behind(committed: &CommittedIndexes, node: &str, shard: &ShardStatus) -> u64 {
     let committed_index =
         committed.get(&(state_machine(node, shard), shard.shard)).copied().unwrap_or_default();
     committed_index.saturating_sub(shard.applied_index)
@@ -516,6 +548,7 @@ pub(crate) async fn watch(options: &CommonOptions) -> Result<bool, Error> {
     let mut interrupts = interrupts()?;
     let mut cluster = PolledCluster::new(&options.cluster).await?;
     let mut before: Option<ClusterView> = None;
+
     loop {
         let view =
             async { ClusterView::fetch(cluster.nodes().await).await.with_problems(options).await };
@@ -524,9 +557,11 @@ pub(crate) async fn watch(options: &CommonOptions) -> Result<bool, Error> {
             view = view => view,
             _ = interrupts.recv() => return Ok(is_fine),
         };
+
         page(&view.text(output, before.as_ref()));
         let is_fine = view.is_fine();
         before = Some(view);
+
         if timeout(WATCH_INTERVAL, interrupts.recv()).await.is_ok() {
             return Ok(is_fine);
         }
@@ -580,7 +615,7 @@ pub(crate) mod tests {
     }
 
     pub(crate) fn cluster(applied: u64, sent: u64) -> ClusterView {
-        let down = NodeView { node: "3".to_owned(), reply: Err("cannot be reached".to_owned()) };
+        let down = admin::tests::down("3");
         let nodes =
             vec![view("1", Role::Leader, applied), view("2", Role::Follower, applied - 10), down];
         let queue =
@@ -612,6 +647,19 @@ pub(crate) mod tests {
         let queues = serving.queues.into_values().collect();
         let leaderless = ClusterView::new(vec![view("2", Role::Follower, 90)], Vec::new(), queues);
         assert!(leaderless.text(Output::Wide, None).contains("out of date"));
+    }
+
+    #[test]
+    fn a_problem_of_time_belongs_to_the_server_of_its_node() {
+        let mut app_node = view("a1", Role::Leader, 100);
+        let status = app_node.reply.as_mut().expect("it is up");
+        status.shards[0].kind = ShardKind::Ledger.into();
+        status.shards[0].held = true;
+        let view = ClusterView::new(cluster(100, 50).nodes, vec![app_node], Vec::new());
+
+        assert_eq!(view.problems_of_time(NodeKind::Queue).count(), 0);
+        let of_app: Vec<String> = view.problems_of_time(NodeKind::App).collect();
+        assert!(matches!(&of_app[..], [line] if line.ends_with("accept-time --app")), "{of_app:?}");
     }
 
     #[test]

@@ -22,6 +22,7 @@ pub(crate) async fn run(options: &CommonOptions, file: &Path) -> Result<bool, Er
     let cluster = options.cluster.nodes().await?;
     let outbox_backlog =
         join_all(cluster.of(NodeKind::Queue).iter().map(outbox_backlog)).await.concat();
+
     let directory = options.cluster.local().ok();
     let nodes = cluster.nodes().map(|(_, entry)| {
         let log = directory.as_ref().map(|directory| local::log_tail(&directory.log(&entry.node)));
@@ -33,6 +34,7 @@ pub(crate) async fn run(options: &CommonOptions, file: &Path) -> Result<bool, Er
         "nodes": nodes.collect::<Vec<_>>(),
         "outbox": outbox_backlog,
     });
+
     std::fs::write(file, format!("{text:#}\n")).map_err(Error::on(file))?;
     let name = file.display().to_string();
     let text = format!("{name} written; it contains no keys and no messages");
@@ -46,22 +48,19 @@ async fn outbox_backlog(entry: &NodeEntry) -> Vec<Value> {
     let call =
         async { admin::client(&entry.grpc).ok()?.outbox_status(OutboxStatusRequest {}).await.ok() };
     let reply = timeout(STATUS_TIMEOUT, call).await.ok().flatten();
-    let to_json = |backlog: OutboxBacklog| {
-        json!({
-            "node": entry.node,
-            "source": backlog.source,
-            "target": backlog.target,
-            "waiting": backlog.waiting,
-            "refused": backlog.refused,
-        })
-    };
-    reply
-        .map(tonic::Response::into_inner)
-        .unwrap_or_default()
-        .pairs
-        .into_iter()
-        .map(to_json)
-        .collect()
+    let backlogs = reply.map(tonic::Response::into_inner).unwrap_or_default().pairs;
+
+    backlogs.iter().map(|backlog| backlog_json(&entry.node, backlog)).collect()
+}
+
+fn backlog_json(node: &str, backlog: &OutboxBacklog) -> Value {
+    json!({
+        "node": node,
+        "source": backlog.source,
+        "target": backlog.target,
+        "waiting": backlog.waiting,
+        "refused": backlog.refused,
+    })
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
+use futures::future::join_all;
 use tercet_admin::FORMAT_VERSION;
 use tercet_admin::health::other_format_version;
 use tercet_admin::problem_list::quoted;
@@ -27,7 +28,7 @@ use tercet_proto::credentials::Authorized;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
-use crate::admin::{self, NodeView};
+use crate::admin::{self, StatusError};
 use crate::cluster_dir::{ClusterDir, ClusterFile, DEFAULT_DIR, NodeEntry, NodeKind};
 use crate::connection::{self, CredentialFiles};
 use crate::context::Contexts;
@@ -98,8 +99,8 @@ impl Location {
 impl ClusterOptions {
     /// The directory for a local cluster.
     pub(crate) fn directory(&self) -> PathBuf {
-        let variable = || std::env::var_os("TERCET_DIR").map(PathBuf::from);
-        self.dir.clone().or_else(variable).unwrap_or_else(|| DEFAULT_DIR.into())
+        let from_environment = std::env::var_os("TERCET_DIR").map(PathBuf::from);
+        self.dir.clone().or(from_environment).unwrap_or_else(|| DEFAULT_DIR.into())
     }
 
     /// The flags of this command that select its cluster and its credentials, for a shell.
@@ -110,6 +111,7 @@ impl ClusterOptions {
         for (flag, path) in [("dir", &self.dir), ("key", key), ("certs", certs)] {
             flags.extend(path.as_ref().map(|path| (flag, path.display().to_string())));
         }
+
         let flags = flags.iter().map(|(flag, value)| format!("--{flag} {}", quoted(value)));
         flags.collect::<Vec<_>>().join(" ")
     }
@@ -130,6 +132,7 @@ impl ClusterOptions {
             let reason = "--server, --context and --dir each name a cluster: use only one of them";
             return Err(Error::Other(reason.to_owned()));
         }
+
         if let Some(location) = given.pop().or(from_environment) {
             return Ok(location);
         }
@@ -146,7 +149,6 @@ impl ClusterOptions {
     }
 
     fn resolve(&self, contexts: &Contexts) -> Result<Location, Error> {
-        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let servers =
             variable("TERCET_SERVER").map(|it| it.split(',').map(str::to_owned).collect());
         let context = variable("TERCET_CONTEXT").map(Location::Context);
@@ -158,8 +160,9 @@ impl ClusterOptions {
             let reason = "TERCET_CONTEXT names a cluster, and so does TERCET_SERVER or TERCET_DIR; unset one";
             return Err(Error::Other(reason.to_owned()));
         }
+
         let from_environment = servers.map(Location::Servers).or(context).or(directory);
-        let has_local_cluster = ClusterDir::holds_cluster(DEFAULT_DIR.as_ref());
+        let has_local_cluster = ClusterDir::has_cluster(DEFAULT_DIR.as_ref());
         let current = CURRENT_CONTEXT.get_or_init(|| contexts.current.clone()).clone();
         self.location(from_environment, current, has_local_cluster)
     }
@@ -173,6 +176,7 @@ impl ClusterOptions {
         if safeguard::cluster_name().is_some() {
             return Ok(location);
         }
+
         if let Location::Context(name) | Location::CurrentContext(name) = &location {
             let context = contexts.find(name)?;
             let dev = SocketAddr::from((Ipv4Addr::LOCALHOST, DEV_GRPC_PORT));
@@ -193,6 +197,8 @@ impl ClusterOptions {
         {
             safeguard::check_implied_protected_context(name)?;
         }
+
+        // Without flags, a suggested command would select the default cluster, which may be another one.
         if Self::default().resolve(&contexts).is_ok_and(|it| it != Location::Dev) {
             safeguard::set_flags_of_hints(self.flags());
         }
@@ -205,9 +211,7 @@ impl ClusterOptions {
     pub(crate) fn local(&self) -> Result<ClusterDir, Error> {
         match self.resolve(&Contexts::read()?)? {
             Location::Directory(directory) => ClusterDir::open(&directory),
-            _ => Err(Error::Other(
-                "this command needs a local cluster: name its directory with --dir".to_owned(),
-            )),
+            _ => Err(Error::NotLocal),
         }
     }
 
@@ -219,6 +223,7 @@ impl ClusterOptions {
                 let directory = ClusterDir::open(&path)?;
                 let cluster = directory.cluster()?;
                 local::check_format_version(&directory, &cluster)?;
+
                 // The user has not named this cluster, and may mean another one.
                 let is_implied = self.dir.is_none() && path.as_os_str() == DEFAULT_DIR;
                 if is_implied && local::is_stopped(&directory, &cluster) {
@@ -296,6 +301,11 @@ impl ClusterOptions {
     }
 }
 
+/// The value of an environment variable, unless it is empty.
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
 /// A client of these addresses, with the chosen credentials.
 pub(crate) fn client_of(
     addresses: impl IntoIterator<Item = impl Into<String>>,
@@ -326,18 +336,24 @@ async fn is_other_test_server(address: SocketAddr, servers: &[String]) -> bool {
         if TcpStream::connect(address).await.is_err() {
             return false;
         }
+
         for server in servers {
             let mut resolved = lookup_host(server.as_str()).await.into_iter().flatten();
-            // Only an address of this machine can be bound.
-            let is_here = |it: SocketAddr| std::net::UdpSocket::bind((it.ip(), 0)).is_ok();
-            if resolved.any(|it| it.port() == address.port() && is_here(it)) {
+            if resolved.any(|it| it.port() == address.port() && is_of_this_machine(it)) {
                 return false;
             }
         }
+
         connection::accepts_test_key(&address.to_string()).await
     };
+
     // Something listens and does not answer, as a test server does that is stopped in its terminal.
     timeout(DEV_PROBE_TIMEOUT, probe).await.unwrap_or(true)
+}
+
+/// Only an address of this machine can be bound.
+fn is_of_this_machine(address: SocketAddr) -> bool {
+    std::net::UdpSocket::bind((address.ip(), 0)).is_ok()
 }
 
 /// Collects all pages of a list. `fetch_page` gets a cursor, which is empty for the first page. It
@@ -346,7 +362,8 @@ pub(crate) async fn all_pages<T, E, F>(fetch_page: impl Fn(String) -> F) -> Resu
 where
     F: Future<Output = Result<(Vec<T>, String), E>>,
 {
-    let (mut items, mut after) = (Vec::new(), String::new());
+    let mut items = Vec::new();
+    let mut after = String::new();
     loop {
         let (page_items, next) = fetch_page(after).await?;
         items.extend(page_items);
@@ -394,35 +411,44 @@ fn current_or_previous(before: Vec<NodeEntry>, now: Vec<NodeEntry>) -> Vec<NodeE
 /// All nodes that the nodes at these addresses report. Fails if none of them responds.
 async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
     let entries: Vec<NodeEntry> = servers.iter().map(|server| entry(server, server)).collect();
-    let mut views = admin::fetch_statuses(&entries).await;
-    if has_silent_kind(servers, &views) {
-        views = admin::wait_for_statuses(&entries).await;
+    let mut replies = join_all(entries.iter().map(admin::fetch_status)).await;
+    if has_silent_kind(servers, &replies) {
+        replies = join_all(entries.iter().map(admin::wait_for_status)).await;
     }
-    check_format_version(views.iter().filter_map(|view| view.reply.as_ref().ok()))?;
+    check_format_version(replies.iter().flatten())?;
 
     let mut cluster = ClusterFile::default();
     let mut reasons = Vec::new();
     let mut unreachable = Vec::new();
     let mut are_members_known = false;
-    for (view, server) in views.into_iter().zip(servers) {
-        match view.reply {
+    let mut needs_valid_key = false;
+    let mut is_declined = false;
+    for (reply, server) in replies.into_iter().zip(servers) {
+        match reply {
             Ok(status) => {
                 are_members_known |= status.shards.iter().any(|shard| !shard.members.is_empty());
                 add_reported_nodes(&mut cluster, &status, server);
             }
             Err(error) => {
+                needs_valid_key |= error.needs_valid_key();
+                is_declined |= error.is_declined();
                 reasons.push(format!("{server}: {error}"));
                 unreachable.push(server);
             }
         }
     }
+
     if cluster.nodes().next().is_none() {
         let reason = reasons.join("; ");
-        if reason.contains("key pair") {
+        if needs_valid_key {
             return Err(Error::Other(format!("{reason}; name a valid one with --key FILE")));
+        }
+        if is_declined {
+            return Err(Error::Other(reason));
         }
         return Err(Error::Other(format!("no node responds: {reason}")));
     }
+
     cluster.app.iter().for_each(|node| connection::mark_as_app(&node.grpc));
     add_unreachable(&mut cluster, &unreachable, are_members_known);
     Ok(cluster)
@@ -430,9 +456,10 @@ async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
 
 /// Whether the queue nodes or the payment nodes among `servers` may all have missed a poll. One node of a kind reports
 /// the others, so a command need not wait for those. The kind of a silent server is known only by its port.
-fn has_silent_kind(servers: &[String], views: &[NodeView]) -> bool {
+fn has_silent_kind(servers: &[String], replies: &[Result<StatusReply, StatusError>]) -> bool {
     let mut known_ports = BTreeSet::new();
-    for (server, status) in admin::responding(views) {
+    for (server, reply) in servers.iter().zip(replies) {
+        let Ok(status) = reply else { continue };
         known_ports.insert(port_of(server));
         for member in status.shards.iter().flat_map(|shard| &shard.members) {
             known_ports.insert(port_of(&member.grpc));
@@ -460,9 +487,11 @@ fn check_format_version<'a>(statuses: impl Iterator<Item = &'a StatusReply>) -> 
 /// new cluster: its shards have no members until all its nodes have started. Then the server is
 /// taken to be of the kind that responded.
 fn add_unreachable(cluster: &mut ClusterFile, servers: &[&String], are_members_known: bool) {
-    let (lacks_queue, lacks_app) = (cluster.queue.is_empty(), cluster.app.is_empty());
+    let lacks_queue = cluster.queue.is_empty();
+    let lacks_app = cluster.app.is_empty();
     let is_app = if are_members_known { lacks_app } else { lacks_queue };
     let ports: Vec<Option<String>> = cluster.nodes().map(|(_, node)| port_of(&node.grpc)).collect();
+
     for server in servers {
         // With the port of the others it is of their kind, and has not joined yet or has left.
         if are_members_known && ports.contains(&port_of(server)) {
@@ -490,6 +519,7 @@ fn add_reported_nodes(cluster: &mut ClusterFile, status: &StatusReply, server: &
         addresses.insert(member.node.clone(), member.grpc.clone());
     }
     addresses.entry(status.node.clone()).or_insert_with(|| server.to_owned());
+
     // A payment node must not name the nodes that get the key pair.
     let kind =
         if connection::is_app(server) { NodeKind::App } else { NodeEntry::kind_of(&status.node) };
@@ -500,6 +530,7 @@ fn add_reported_nodes(cluster: &mut ClusterFile, status: &StatusReply, server: &
             list.push(entry(&node, &grpc));
         }
     }
+
     // Sorting by length first puts node 10 after node 9.
     list.sort_by_key(|entry| (entry.node.len(), entry.node.clone()));
 }
@@ -515,11 +546,11 @@ mod tests {
         let member = Member { grpc: "three:3".to_owned(), ..Member::default() };
         let shard = ShardStatus { members: vec![member], ..ShardStatus::default() };
         let status = StatusReply { shards: vec![shard], ..StatusReply::default() };
-        let views = [NodeView { node: "one:1".to_owned(), reply: Ok(status) }];
+        let replies = [Ok(status), Err(StatusError::TimedOut)];
 
         for (silent, expected) in [("two:1", false), ("three:3", false), ("one:2", true)] {
             let servers = ["one:1", silent].map(str::to_owned);
-            assert_eq!(has_silent_kind(&servers, &views), expected, "{silent}");
+            assert_eq!(has_silent_kind(&servers, &replies), expected, "{silent}");
         }
     }
 

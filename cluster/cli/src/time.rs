@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use tercet_admin::Finding;
 use tercet_admin::health::cluster_time_ms;
 use tercet_proto::admin::v1::{AcceptTimeReply, AcceptTimeRequest};
 use tercet_proto::rpc;
@@ -24,32 +25,36 @@ const MAX_DIFFERENCE_MS: u64 = 120_000;
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The queue nodes and the app nodes each have a time of their own.
+/// Makes the queue nodes or the app nodes accept their system clocks. Each kind has a cluster time of its own.
+///
+/// Fails if no such node responds, or if their clocks differ from this machine's and `is_forced` is false.
 pub(crate) async fn accept_time(
     options: &CommonOptions,
     is_app: bool,
     is_forced: bool,
 ) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
-    let (kind, name) = if is_app { (NodeKind::App, "app") } else { (NodeKind::Queue, "queue") };
+    let kind = if is_app { NodeKind::App } else { NodeKind::Queue };
     let nodes = cluster.of(kind);
     let views = admin::wait_for_statuses(nodes).await;
     let responding = nodes.iter().zip(&views).find(|(_, view)| view.reply.is_ok());
-    let (node, _) = responding.ok_or_else(|| Error::Other(format!("no {name} node responds")))?;
+    let (node, _) = responding.ok_or_else(|| Error::Other(format!("no {kind} node responds")))?;
     if !is_forced {
         check_system_clocks(&views, own_time_ms())?;
     }
+
     let reply = rpc::call(&connection::authorized(&node.grpc)?, &AcceptTimeRequest {}).await;
-    let AcceptTimeReply { former_ms, time_ms } =
-        reply.map_err(|status| Error::call::<&str>("accept the time")(status.message()))?;
+    let AcceptTimeReply { former_ms, time_ms } = reply.map_err(Error::status("accept the time"))?;
+
     let began = Instant::now();
-    while ClusterView::fetch(&cluster).await.problems_of_time(is_app).next().is_some() {
+    while ClusterView::fetch(&cluster).await.problems_of_time(kind).next().is_some() {
         if began.elapsed() > FOLLOW_TIMEOUT {
             output::note("some node or shard has another time still; see: tercet cluster status");
             break;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     let text = format!(
         "the time is {}, and was {}; whatever is too old by it expires now",
         format_time_ms(time_ms),
@@ -73,6 +78,7 @@ const fn is_near(first_ms: u64, second_ms: u64) -> bool {
 fn check_system_clocks(nodes: &[NodeView], own_ms: u64) -> Result<(), Error> {
     let mut clocks: Vec<u64> = admin::responding(nodes).map(|(_, it)| it.wall_ms).collect();
     clocks.sort_unstable();
+
     match clocks.get(clocks.len() / 2) {
         Some(&median_ms) if !is_near(median_ms, own_ms) => Err(Error::InvalidArgument(format!(
             "the nodes' clocks say {}, but this machine's says {}, and a wrong time lets messages \
@@ -85,16 +91,19 @@ fn check_system_clocks(nodes: &[NodeView], own_ms: u64) -> Result<(), Error> {
 }
 
 /// A warning if no node accepts a request that is signed at `own_ms`.
-pub(crate) fn own_clock_warning(nodes: &[NodeView], own_ms: u64) -> Option<String> {
+pub(crate) fn own_clock_warning(nodes: &[NodeView], own_ms: u64) -> Option<Finding> {
     let times = admin::responding(nodes).flat_map(|(_, it)| [it.wall_ms, cluster_time_ms(it)]);
     let nearest_ms = times.min_by_key(|time_ms| time_ms.abs_diff(own_ms))?;
-    (!is_near(nearest_ms, own_ms)).then(|| {
-        format!(
-            "the clocks of all nodes differ from this machine's: they say {}, and may refuse signed \
-             requests; check the time services",
-            format_time_ms(nearest_ms)
-        )
-    })
+    if is_near(nearest_ms, own_ms) {
+        return None;
+    }
+
+    let reason = format!(
+        "the clocks of all nodes differ from this machine's: they say {}, and may refuse signed \
+         requests",
+        format_time_ms(nearest_ms)
+    );
+    Some(Finding::new(reason, "check the time services"))
 }
 
 #[cfg(test)]
@@ -120,7 +129,7 @@ mod tests {
         let wrong_ms = NOW_MS + HOUR_MS;
         assert_eq!(own_clock_warning(&nodes(NOW_MS, [wrong_ms; 3]), NOW_MS + 5_000), None);
         let warning = own_clock_warning(&nodes(wrong_ms, [wrong_ms; 3]), NOW_MS);
-        assert!(warning.is_some_and(|text| text.contains("2026-01-01T01:00:00")));
+        assert!(warning.is_some_and(|it| it.reason.contains("2026-01-01T01:00:00")));
     }
 
     #[test]

@@ -136,7 +136,9 @@ impl From<TopicOptions> for TopicAttributes {
 
 /// Runs a command of `tercet topic`.
 pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Result<bool, Error> {
-    let (client, output) = (options.cluster.queue_client().await?, options.output);
+    let client = options.cluster.queue_client().await?;
+    let output = options.output;
+
     match command {
         TopicCommand::Create { topic, routing, attributes } => {
             let filter = if routing { FilterKind::Routing } else { FilterKind::Tags };
@@ -146,25 +148,19 @@ pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Resul
             output.result(&text, &Record::default().with("topic", topic).with("shard", shard));
         }
         TopicCommand::List { search } => {
-            let (client, search) = (&client, &search);
-            let topics = all_pages(|after| async move {
-                let page = client.list_topics(search, &after, LIST_PAGE_SIZE).await?;
-                Ok::<_, tercet_client::Error>((page.topics, page.next))
-            });
-            let topics = topics.await.map_err(Error::call("topic list"))?;
-            let record = |topic: TopicName| {
+            let topics = all_topics(&client, &search).await.map_err(Error::call("topic list"))?;
+            let records = topics.into_iter().map(|topic| {
                 Record::default().with("topic", topic.topic).with("shard", topic.shard)
-            };
-            output.list(&topics.into_iter().map(record).collect::<Vec<_>>());
+            });
+            output.list(&records.collect::<Vec<_>>());
         }
         TopicCommand::Describe { topic } => output.details(&describe(&client, &topic).await?),
         TopicCommand::Update { topic, attributes, confirmation } => {
             if let Some(retention_s) = attributes.retention {
-                losses::confirm(
-                    confirmation,
-                    &losses::of_topic_retention(&client, &topic, retention_s).await?,
-                )?;
+                let losses = losses::of_topic_retention(&client, &topic, retention_s).await?;
+                losses::confirm(confirmation, &losses)?;
             }
+
             let updated = client.set_topic_attributes(&topic, attributes.into()).await;
             updated.map_err(Error::topic(&topic))?;
             output.details(&describe(&client, &topic).await?);
@@ -185,20 +181,13 @@ pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Resul
             group,
             dedup_id,
         } => {
-            if !routing_key.is_empty()
-                && client.get_topic(&topic).await.map_err(Error::topic(&topic))?.filter()
-                    != FilterKind::Routing
-            {
-                let reason = format!("topic {topic} filters by tags; use --tag, not --routing-key");
-                return Err(Error::InvalidArgument(reason));
+            if !routing_key.is_empty() {
+                check_routes_by_key(&client, &topic).await?;
             }
+
             let headers = headers.into_iter().collect();
-            let attribute = |(name, value): (String, String)| MessageAttribute {
-                name,
-                data_type: "String".to_owned(),
-                value: value.into(),
-            };
-            let attributes = attributes.into_iter().map(attribute).collect();
+            let attributes =
+                attributes.into_iter().map(|(name, value)| string_attribute(name, value)).collect();
             let template = NewPublication {
                 headers,
                 tags,
@@ -208,9 +197,12 @@ pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Resul
                 dedup_id,
                 ..NewPublication::default()
             };
+
             let ids = bodies.send(|batch| {
-                let message = |body| NewPublication { body, ..template.clone() };
-                let messages = batch.into_iter().map(message).collect();
+                let messages = batch
+                    .into_iter()
+                    .map(|body| NewPublication { body, ..template.clone() })
+                    .collect();
                 let published = client.publish(&topic, messages);
                 async {
                     let published = published.await.map_err(Error::topic(&topic))?;
@@ -221,6 +213,32 @@ pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Resul
         }
     }
     Ok(true)
+}
+
+/// The topics that have `search` in their names.
+pub(crate) async fn all_topics(
+    client: &Client,
+    search: &str,
+) -> Result<Vec<TopicName>, tercet_client::Error> {
+    let topics = all_pages(|after| async move {
+        let page = client.list_topics(search, &after, LIST_PAGE_SIZE).await?;
+        Ok((page.topics, page.next))
+    });
+    topics.await
+}
+
+/// Fails if the topic filters by tags.
+async fn check_routes_by_key(client: &Client, topic: &str) -> Result<(), Error> {
+    let filter = client.get_topic(topic).await.map_err(Error::topic(topic))?.filter();
+    if filter != FilterKind::Routing {
+        let reason = format!("topic {topic} filters by tags; use --tag, not --routing-key");
+        return Err(Error::InvalidArgument(reason));
+    }
+    Ok(())
+}
+
+fn string_attribute(name: String, value: String) -> MessageAttribute {
+    MessageAttribute { name, data_type: "String".to_owned(), value: value.into() }
 }
 
 async fn describe(client: &Client, topic: &str) -> Result<Record, Error> {
@@ -369,7 +387,10 @@ impl From<SnsOptions> for Subscription {
 impl DeliveryOptions {
     /// The format that was asked for, or that of SNS for a URL.
     fn format(&self) -> Option<Format> {
-        self.sns.format.or(self.url.as_ref().map(|_| Format::Sns))
+        match self.sns.format {
+            None if self.url.is_some() => Some(Format::Sns),
+            format => format,
+        }
     }
 }
 
@@ -391,16 +412,17 @@ pub(crate) async fn run_subscription(
     options: &CommonOptions,
     command: SubscriptionCommand,
 ) -> Result<bool, Error> {
-    let (client, output) = (options.cluster.queue_client().await?, options.output);
-    let print_result = |text: String, name: String| {
-        output.result(&text, &Record::default().with("subscription", name));
-    };
+    let client = options.cluster.queue_client().await?;
+    let output = options.output;
+
     match command {
         SubscriptionCommand::Create { topic, name, delivery } => {
             let is_webhook =
                 delivery.url.is_some() && !delivery.format().is_some_and(Format::is_of_sns);
             let created = client.subscribe(&topic, &name, delivery.into()).await;
-            let secret = is_webhook.then_some(created.map_err(Error::topic(&topic))?.secret);
+            let created = created.map_err(Error::topic(&topic))?;
+            let secret = if is_webhook { Some(created.secret) } else { None };
+
             let mut text = format!("subscription {name} of topic {topic} created");
             if let Some(secret) = &secret {
                 text += &format!("\nsecret for the signatures of webhooks: {secret}");
@@ -432,11 +454,10 @@ pub(crate) async fn run_subscription(
             confirmation,
         } => {
             if dead_letter_queue.as_deref() == Some("") {
-                losses::confirm(
-                    confirmation,
-                    &losses::of_waiting_copies(&client, &topic, &name).await?,
-                )?;
+                let losses = losses::of_waiting_copies(&client, &topic, &name).await?;
+                losses::confirm(confirmation, &losses)?;
             }
+
             let change = SubscriptionChange {
                 subscription: sns.into(),
                 filters,
@@ -445,26 +466,19 @@ pub(crate) async fn run_subscription(
             };
             let updated = client.set_subscription(&topic, &name, change).await;
             updated.map_err(Error::topic(&topic))?;
-            print_result(format!("subscription {name} of topic {topic} updated"), name);
+
+            let text = format!("subscription {name} of topic {topic} updated");
+            output.result(&text, &Record::default().with("subscription", name));
         }
         SubscriptionCommand::Delete { topic, name, confirmation } => {
             let current =
                 client.get_subscription(&topic, &name).await.map_err(Error::topic(&topic))?;
-            let mut loss = String::new();
-            if current.paused && current.waiting > 0 {
-                loss = format!(
-                    "\nIt is paused, so its {} waiting messages stay; see: tercet flow list",
-                    current.waiting
-                );
-            } else if current.waiting > 0 {
-                loss = format!(
-                    "\nThose of its {} waiting messages that it cannot deliver are dropped.",
-                    current.waiting
-                );
-            }
+            let loss = describe_waiting_messages(&current);
             confirmation.confirm(&format!("Delete subscription {name} of topic {topic}?{loss}"))?;
+
             client.unsubscribe(&topic, &name).await.map_err(Error::topic(&topic))?;
-            print_result(format!("subscription {name} of topic {topic} deleted{loss}"), name);
+            let text = format!("subscription {name} of topic {topic} deleted{loss}");
+            output.result(&text, &Record::default().with("subscription", name));
         }
         SubscriptionCommand::RotateSecret { topic, name } => {
             let secret = client.renew_secret(&topic, &name).await.map_err(Error::topic(&topic))?;
@@ -472,6 +486,18 @@ pub(crate) async fn run_subscription(
         }
     }
     Ok(true)
+}
+
+/// A further line that says what becomes of the waiting messages of a deleted subscription. Empty if none wait.
+fn describe_waiting_messages(subscription: &GetSubscriptionReply) -> String {
+    let waiting = subscription.waiting;
+    if waiting == 0 {
+        String::new()
+    } else if subscription.paused {
+        format!("\nIt is paused, so its {waiting} waiting messages stay; see: tercet flow list")
+    } else {
+        format!("\nThose of its {waiting} waiting messages that it cannot deliver are dropped.")
+    }
 }
 
 /// The subscriptions that have `search` in their names.
@@ -484,6 +510,7 @@ pub(crate) async fn all_subscriptions(
         let page = client.list_subscriptions(topic, search, (&after, LIST_PAGE_SIZE)).await?;
         Ok::<_, tercet_client::Error>((page.subscriptions, page.next))
     });
+
     let mut found = Vec::new();
     for subscription in names.await? {
         match client.get_subscription(topic, &subscription.name).await {
@@ -502,9 +529,12 @@ fn subscription_record(name: &str, reply: &GetSubscriptionReply) -> Record {
     let is_pushed = matches!(subscription.endpoint, Some(Endpoint::Url(_)));
     // A queue gets the bare body in every format but one.
     let is_raw = format != Format::Sns && !(is_pushed && format == Format::Cmq);
+
     let filter_policy = subscription.filter_policy().to_owned();
-    let filter_scope = (!filter_policy.is_empty()).then(|| Scope::of(subscription.filter_scope()));
+    let filter_scope =
+        if filter_policy.is_empty() { None } else { Some(Scope::of(subscription.filter_scope())) };
     let has_filters = !subscription.filters.is_empty();
+
     let state =
         subscription.state().as_str_name().trim_start_matches("SUBSCRIPTION_STATE_").to_lowercase();
     let endpoint = match subscription.endpoint {
@@ -512,6 +542,7 @@ fn subscription_record(name: &str, reply: &GetSubscriptionReply) -> Record {
         Some(Endpoint::Url(url)) => url,
         None => String::new(),
     };
+
     Record::default()
         .with("subscription", name)
         .with("delivers_to", endpoint)

@@ -1,10 +1,10 @@
 //! The state of a cluster's scheduled backups, from the statuses of its nodes.
 
 use std::collections::BTreeSet;
-use std::num::NonZero;
 
 use tercet_proto::admin::v1::{BackupStatus, StatusReply};
 
+use crate::finding::Finding;
 use crate::health::cluster_time_ms;
 
 /// A backup is overdue after this many intervals, and [`GRACE_MS`].
@@ -24,12 +24,15 @@ impl BackupHealth {
     /// Returns `None` if no node has a target.
     pub(crate) fn of<'a>(nodes: impl Iterator<Item = &'a StatusReply> + Clone) -> Option<Self> {
         let schedulers = nodes.filter_map(|node| Some((node, node.backup.as_ref()?)));
-        let (node, active) = schedulers.clone().max_by_key(|(_, it)| (it.active, it.last_ms))?;
-        let (_, last) = schedulers.clone().max_by_key(|(_, it)| it.last_ms)?;
+        let (node, active) =
+            schedulers.clone().max_by_key(|(_, backup)| (backup.active, backup.last_ms))?;
+        let (_, last) = schedulers.clone().max_by_key(|(_, backup)| backup.last_ms)?;
+
         let age_ms = match last.last_number {
             0 => schedulers.map(|(node, _)| node.uptime_ms).max()?,
             _ => cluster_time_ms(node).saturating_sub(last.last_ms),
         };
+
         let BackupStatus { last_number, last_ms, lacks, .. } = last.clone();
         Some(Self {
             status: BackupStatus { last_number, last_ms, lacks, ..active.clone() },
@@ -37,19 +40,20 @@ impl BackupHealth {
         })
     }
 
-    /// The age from which the last backup is too old.
+    /// The age from which the last backup is overdue.
     #[must_use]
     pub const fn max_age_ms(&self) -> u64 {
         self.status.interval_ms.saturating_mul(MISSED_INTERVALS).saturating_add(GRACE_MS)
     }
 
-    /// They have no figure that keeps changing, because they are also labels of a metric.
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        const REASON: &str = "see docs/runbooks/backups.md";
+    /// The warnings contain no figure that keeps changing, because they are also labels of a metric.
+    pub(crate) fn warnings(&self) -> Vec<Finding> {
+        const SEE_RUNBOOK: &str = "see docs/runbooks/backups.md";
+
         let mut warnings = Vec::new();
         if self.age_ms > self.max_age_ms() {
-            let reason = if !self.status.error.is_empty() {
-                REASON
+            let advice = if !self.status.error.is_empty() {
+                SEE_RUNBOOK
             } else if !self.status.active {
                 "no node with a --backup-target leads the lowest working shard"
             } else if self.status.lacks.is_empty() {
@@ -57,18 +61,20 @@ impl BackupHealth {
             } else {
                 "the later ones cannot be restored"
             };
-            warnings.push(format!("the backup is overdue; {reason}"));
+            warnings.push(Finding::new("the backup is overdue", advice));
         } else if !self.status.error.is_empty() {
-            warnings.push(format!("the last attempt of a backup has failed; {REASON}"));
+            warnings.push(Finding::new("the last attempt of a backup has failed", SEE_RUNBOOK));
         }
+
         if !self.status.lacks.is_empty() {
             let shards = self.status.lacks.join(", ");
-            warnings.push(format!(
-                "the last backup lacks {shards}; start the nodes, or recover the shards"
+            warnings.push(Finding::new(
+                format!("the last backup lacks {shards}"),
+                "start the nodes, or recover the shards",
             ));
         }
         if !self.status.expiry_error.is_empty() {
-            warnings.push(format!("old backups cannot be deleted; {REASON}"));
+            warnings.push(Finding::new("old backups cannot be deleted", SEE_RUNBOOK));
         }
         warnings
     }
@@ -77,32 +83,36 @@ impl BackupHealth {
 /// What is wrong with the targets of the queue nodes.
 pub(crate) fn warnings_of_targets<'a>(
     nodes: impl Iterator<Item = &'a StatusReply> + Clone,
-) -> Vec<String> {
+) -> Vec<Finding> {
     if nodes.clone().all(|node| node.backup.is_none()) {
-        return vec![
-            "the cluster takes no backups; set backup-target, as docs/operate/backup.md shows"
-                .to_owned(),
-        ];
+        return vec![Finding::new(
+            "the cluster takes no backups",
+            "set backup-target, as docs/operate/backup.md shows",
+        )];
     }
 
     let mut warnings = Vec::new();
     let mut directories = BTreeSet::new();
     for StatusReply { node, backup, .. } in nodes {
         match backup {
-            Some(backup) => directories.extend(NonZero::new(backup.directory_id)),
-            None => warnings.push(format!(
-                "node {node} has no backup-target, so backups end while it leads; compare the nodes with: \
-                 tercet cluster settings"
-            )),
+            Some(backup) if backup.directory_id != 0 => {
+                directories.insert(backup.directory_id);
+            }
+            Some(_) => {}
+            None => {
+                let reason =
+                    format!("node {node} has no backup-target, so backups end while it leads");
+                let warning = Finding::new(reason, "compare the nodes with");
+                warnings.push(warning.with_command("tercet cluster settings"));
+            }
         }
     }
 
     if directories.len() > 1 {
-        warnings.push(
-            "the nodes do not share the folder of the backups, so a backup is lost with its node; mount one file \
-             system there on all nodes, or use a bucket"
-                .to_owned(),
-        );
+        warnings.push(Finding::new(
+            "the nodes do not share the folder of the backups, so a backup is lost with its node",
+            "mount one file system there on all nodes, or use a bucket",
+        ));
     }
     warnings
 }
@@ -110,6 +120,10 @@ pub(crate) fn warnings_of_targets<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn text_of(warnings: &[Finding]) -> String {
+        warnings.iter().map(ToString::to_string).collect()
+    }
 
     fn node(active: bool, last_number: u64, error: &str) -> StatusReply {
         let backup = BackupStatus {
@@ -141,7 +155,7 @@ mod tests {
                     .map(|directory_id| BackupStatus { directory_id, ..BackupStatus::default() }),
                 ..StatusReply::default()
             });
-            let text = warnings_of_targets(nodes.iter()).concat();
+            let text = text_of(&warnings_of_targets(nodes.iter()));
             assert!(text.contains(expected) && text.is_empty() == expected.is_empty(), "{text}");
         }
     }
@@ -161,7 +175,7 @@ mod tests {
             ([node(true, 0, ""), node(false, 0, "")], 5_000, ""),
         ] {
             let health = BackupHealth::of(nodes.iter()).expect("backups are scheduled");
-            let text = health.warnings().concat();
+            let text = text_of(&health.warnings());
             assert_eq!(health.age_ms, age_ms);
             assert!(text.starts_with(warning) && text.is_empty() == warning.is_empty(), "{text}");
         }

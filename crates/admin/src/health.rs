@@ -9,6 +9,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
 use tercet_machine::{FORMAT_VERSION, ShardId};
 use tercet_proto::admin::v1::{
@@ -17,7 +18,9 @@ use tercet_proto::admin::v1::{
 use tercet_proto::limits::MIN_DISK_FREE_PERCENT;
 
 use crate::backup_health::{self, BackupHealth};
+use crate::finding::Finding;
 use crate::hosts::NodeHosts;
+use crate::node_kind::NodeKind;
 use crate::placement::{Placement, REPLICAS};
 use crate::problem::Problem;
 use crate::public_address;
@@ -32,11 +35,19 @@ const GAP_WARNING_MS: u64 = 86_400_000;
 const MIN_CERTIFICATE_DAYS: u64 = 30;
 const SECONDS_PER_DAY: u64 = 86_400;
 
-/// Why a node has no status of another.
+/// The reason that operators read for a node that does not respond.
 pub const UNREACHABLE: &str = "cannot be reached";
 
-/// A node's name, and its status or the reason why that could not be read.
-pub type NodeState<'a> = (&'a str, &'a Result<StatusReply, String>);
+/// A node cannot get the status of another one. The node that has asked logs the cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{UNREACHABLE}")]
+pub struct Unreachable;
+
+/// A node's name, and its status or the reason why that could not be read. The reason is only displayed.
+pub type NodeState<'a, E> = (&'a str, &'a Result<StatusReply, E>);
+
+/// The name and the status of a node that responds, and belongs to this cluster.
+type RespondingNode<'a> = (&'a str, &'a StatusReply);
 
 /// The name of a responding node, and its replica of one shard if it has one.
 type NodeReplica<'a> = (&'a str, Option<&'a ShardStatus>);
@@ -44,10 +55,10 @@ type NodeReplica<'a> = (&'a str, Option<&'a ShardStatus>);
 /// The health of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HealthReport {
-    /// One line for each problem. Empty if the cluster is healthy.
-    pub reasons: Vec<String>,
+    /// One for each problem. Empty if the cluster is healthy.
+    pub reasons: Vec<Finding>,
     /// What will become a problem, although the cluster may be healthy now.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Finding>,
     /// Whether a shard cannot commit, or refuses sends.
     pub is_unavailable: bool,
     /// The scheduled backups, if there are any.
@@ -56,6 +67,8 @@ pub struct HealthReport {
     pub certificates: Vec<ExpiringCertificate>,
     /// The addresses of clients that fail from all nodes, although the shards serve.
     pub failing_addresses: Vec<AddressProbe>,
+    /// The positions in `reasons` of those that `tercet cluster accept-time` ends, and whose time they are about.
+    time_reasons: BTreeMap<usize, NodeKind>,
 }
 
 /// A certificate that ends soon.
@@ -82,6 +95,12 @@ impl HealthReport {
         self.failing_addresses.iter().any(|address| address.has_worked)
     }
 
+    /// The reasons that `tercet cluster accept-time` ends on this kind of nodes.
+    pub fn time_reasons(&self, kind: NodeKind) -> impl Iterator<Item = &Finding> {
+        let of_kind = self.time_reasons.iter().filter(move |(_, nodes)| **nodes == kind);
+        of_kind.map(|(position, _)| &self.reasons[*position])
+    }
+
     /// One word: healthy, degraded or unavailable.
     #[must_use]
     pub const fn summary(&self) -> &'static str {
@@ -92,283 +111,389 @@ impl HealthReport {
         }
     }
 
+    /// The reasons, as people read them.
+    #[must_use]
+    pub fn reason_lines(&self) -> Vec<String> {
+        self.reasons.iter().map(ToString::to_string).collect()
+    }
+
     /// The warnings, and a line for each certificate that ends soon.
     #[must_use]
     pub fn all_warnings(&self) -> Vec<String> {
-        let certificates = self
-            .certificates
-            .iter()
-            .map(|it| format!("{}: the {} expires in {} days", it.node, it.what, it.days_left));
-        self.warnings.iter().cloned().chain(certificates).collect()
+        let certificates =
+            self.certificates.iter().map(|ExpiringCertificate { node, what, days_left }| {
+                format!("{node}: the {what} expires in {days_left} days")
+            });
+        self.warnings.iter().map(ToString::to_string).chain(certificates).collect()
     }
 
     /// Adds the nodes of one kind of server. `kind` is `"queue "` or empty. It is put before the
     /// words "shard" and "node" in the reasons, as in "queue shard 1: no leader".
-    pub fn add_nodes(&mut self, kind: &str, nodes: &[NodeState]) {
-        let first_reason = self.reasons.len();
-        self.add_problems(kind, nodes);
-        if is_app(nodes.iter().filter_map(|(_, status)| status.as_ref().ok())) {
-            let reasons = self.reasons[first_reason..].iter_mut();
-            reasons.filter(|it| it.ends_with("accept-time")).for_each(|it| it.push_str(" --app"));
-        }
-
+    pub fn add_nodes<E: Display>(&mut self, kind: &str, nodes: &[NodeState<E>]) {
         let statuses = nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
+        let has_app_nodes = is_app(statuses.clone());
+        ServerCheck { report: self, kind, has_app_nodes }.run(nodes);
+
         if !self.is_unavailable {
             self.failing_addresses.extend(public_address::failing(statuses.clone()));
         }
 
         let hosts = NodeHosts::of(statuses.clone());
-        if !hosts.are_local() && !is_app(statuses.clone()) {
+        if !hosts.are_local() && !has_app_nodes {
             self.warnings.extend(backup_health::warnings_of_targets(statuses));
         }
 
-        let of_certificates = self.certificates.iter_mut().map(|it| &mut it.node);
-        for line in self.reasons.iter_mut().chain(&mut self.warnings).chain(of_certificates) {
-            *line = hosts.add_to(line);
+        for finding in self.reasons.iter_mut().chain(&mut self.warnings) {
+            finding.reason = hosts.add_to(&finding.reason);
+            finding.advice = hosts.add_to(&finding.advice);
+        }
+        for certificate in &mut self.certificates {
+            certificate.node = hosts.add_to(&certificate.node);
         }
     }
+}
 
-    fn add_problems(&mut self, kind: &str, nodes: &[NodeState]) {
-        let mut responding: Vec<(&str, &StatusReply)> = Vec::new();
-        let cluster_id = most_common_cluster_id(nodes);
+/// Checks the nodes of one kind of server, and adds what it finds to a report.
+struct ServerCheck<'a> {
+    report: &'a mut HealthReport,
+    /// See [`HealthReport::add_nodes`].
+    kind: &'a str,
+    /// Whether they are payment nodes, for which a command needs the flag `--app`.
+    has_app_nodes: bool,
+}
+
+impl ServerCheck<'_> {
+    fn run<E: Display>(&mut self, nodes: &[NodeState<E>]) {
         let missing = MissingMajority::find(nodes);
-        for (node, status) in nodes {
-            match status {
-                Err(reason) if missing.is_some() => {
-                    self.add(&format!("node {node} "), Problem::DownWithoutMajority { reason });
-                }
-                Err(reason) => self.add(&format!("node {node} "), Problem::Down { reason }),
-                Ok(status) if ![0, cluster_id].contains(&status.cluster_id) => {
-                    self.add(&format!("node {node} "), Problem::OtherCluster);
-                }
-                Ok(status) => match other_format_version(status) {
-                    // It cannot talk to the others, so its view of the shards would mislead.
-                    Some(version) => {
-                        self.add(&format!("node {node} "), Problem::OtherFormat(version));
-                    }
-                    None => {
-                        self.add_disk(node, status);
-                        self.add_credentials(node, status);
-                        responding.push((node, status));
-                    }
-                },
-            }
-        }
-        if responding.iter().any(|(_, status)| status.directory_full) {
-            self.add("all ", Problem::DirectoryFull);
-        }
-        for (node, status) in &responding {
-            for problem in node_problems(status, &responding) {
-                self.add(&format!("node {node} "), problem);
-            }
-        }
-        for ReachedLimit { shard, text, names, chosen } in
-            responding.iter().flat_map(|(_, status)| &status.reached_limits)
-        {
-            if !chosen {
-                self.add(&format!("{kind}shard {shard} "), Problem::LimitReached { text });
-            }
-            self.warnings.extend(names.iter().map(|name| format!("{name}: {text}")));
-        }
-        let times = responding.iter().map(|(_, status)| cluster_time_ms(status));
-        if times.clone().max() > times.min().map(|min| min + MAX_TIME_DIFFERENCE_MS) {
-            self.add(&format!("the {kind}"), Problem::TimesDiffer);
-        }
-        let statuses = || responding.iter().map(|(_, status)| *status);
-        let mut leaders =
-            statuses().flat_map(|it| &it.shards).filter(|it| it.role() == Role::Leader);
-        if leaders.any(|leader| leader.restored) {
-            self.add(&format!("the {kind}"), Problem::Restored);
-        }
-        if let Some(backup) = BackupHealth::of(statuses()) {
-            self.warnings.extend(backup.warnings());
-            self.backup = Some(backup);
-        }
-        if is_app(statuses())
-            && self.backup.as_ref().is_some_and(|backup| !backup.status.covers_app)
-        {
-            self.warnings.push(
-                "the backups do not include the payment server; name its nodes with --backup-with"
-                    .to_owned(),
-            );
-        }
-        if statuses().any(|status| status.has_other_backup) {
-            self.warnings.push(
-                "the queue and the payment server were not restored from the same backup, so webhooks may \
-                 be missing or wrong; restore both from one backup, or tell the merchants to reconcile"
-                    .to_owned(),
-            );
-        }
-        self.add_undeliverable_credits(statuses().map(|it| it.undeliverable_credits).sum());
-        for set in Placement::from_statuses(statuses())
-            .unserved_units(&responding.iter().map(|(node, _)| *node).collect())
-        {
-            self.add(&format!("set {set}: "), Problem::Unserved);
-        }
-        for placement in [Placement::of_directory(statuses()), Placement::from_statuses(statuses())]
-        {
-            let advice = if kind == "app " { " --app" } else { "" };
-            let warnings = placement.zone_warnings().into_iter();
-            self.warnings.extend(warnings.map(|warning| format!("{kind}{warning}{advice}")));
-        }
-        let shards = known_shards(responding.iter().map(|(_, status)| *status));
+        let responding = self.check_each_node(nodes, missing.is_some());
+
+        self.check_cluster(&responding);
+        self.check_backups(&responding);
+        self.check_credits(&responding);
+        self.check_placement(&responding);
+
+        let shards = known_shards(statuses_of(&responding));
         // The directory of a new cluster exists before the other shards.
         let is_forming =
-            responding.iter().all(|(_, status)| status.shards_per_unit > 0) && shards.len() == 1;
+            statuses_of(&responding).all(|status| status.shards_per_unit > 0) && shards.len() == 1;
         if (shards.is_empty() || is_forming) && !nodes.is_empty() {
-            self.add(&format!("no {kind}"), Problem::NoShards);
+            self.add(&format!("no {}", self.kind), Problem::NoShards);
         }
-        for shard in shards {
-            let replicas = responding.iter().map(|(node, status)| {
-                (*node, status.shards.iter().find(|replica| replica.shard == shard))
-            });
-            let replicas: Vec<NodeReplica> = replicas.collect();
-            let missing = missing.as_ref().filter(|missing| missing.shards.contains(&shard));
-            let recover = missing.map_or("tercet recover", |missing| &missing.command);
-            let name = shard_name(kind, shard, is_app(statuses()));
-            self.add_shard(&name, &replicas, &responding, recover);
-        }
-    }
 
-    fn add_undeliverable_credits(&mut self, count: u64) {
-        if count > 0 {
-            self.warnings.push(format!(
-                "credits that cannot arrive in their accounts: {count}; list them with: \
-                 redpacket-app ledger suspense list"
-            ));
+        for shard in shards {
+            let recover = missing
+                .as_ref()
+                .filter(|missing| missing.shards.contains(&shard))
+                .map(|missing| missing.command.as_str());
+            self.check_shard(shard, &responding, recover);
         }
     }
 
     fn add(&mut self, subject: &str, problem: Problem<'_>) {
-        self.is_unavailable |= problem.is_outage();
-        self.reasons.push(format!("{subject}{problem}"));
+        if problem.advises_accept_time() {
+            let kind = if self.has_app_nodes { NodeKind::App } else { NodeKind::Queue };
+            self.report.time_reasons.insert(self.report.reasons.len(), kind);
+        }
+
+        let mut finding = problem.finding().with_subject(subject);
+        if self.has_app_nodes && problem.advises_accept_time() {
+            finding.command.push_str(" --app");
+        }
+
+        self.report.is_unavailable |= problem.is_outage();
+        self.report.reasons.push(finding);
     }
 
-    fn add_disk(&mut self, node: &str, status: &StatusReply) {
+    fn warn(&mut self, reason: impl Into<String>, advice: &str) {
+        self.report.warnings.push(Finding::new(reason, advice));
+    }
+
+    /// Checks each node by itself. Returns those whose view of the cluster counts.
+    fn check_each_node<'a, E: Display>(
+        &mut self,
+        nodes: &[NodeState<'a, E>],
+        lacks_majority: bool,
+    ) -> Vec<RespondingNode<'a>> {
+        let cluster_id = most_common_cluster_id(nodes);
+        let mut responding = Vec::new();
+
+        for &(node, status) in nodes {
+            let subject = format!("node {node} ");
+            let status = match status {
+                Ok(status) => status,
+                Err(error) => {
+                    let reason = &error.to_string();
+                    let problem = if lacks_majority {
+                        Problem::DownWithoutMajority { reason }
+                    } else {
+                        Problem::Down { reason }
+                    };
+                    self.add(&subject, problem);
+                    continue;
+                }
+            };
+
+            if status.cluster_id != 0 && status.cluster_id != cluster_id {
+                self.add(&subject, Problem::OtherCluster);
+            } else if let Some(version) = other_format_version(status) {
+                // It cannot talk to the others, so its view of the shards would mislead.
+                self.add(&subject, Problem::OtherFormat(version));
+            } else {
+                self.check_disk(node, status);
+                self.check_credentials(node, status);
+                responding.push((node, status));
+            }
+        }
+        responding
+    }
+
+    fn check_disk(&mut self, node: &str, status: &StatusReply) {
         let free_percent =
             status.disk_free_bytes.saturating_mul(100).checked_div(status.disk_bytes);
         if let Some(problem) = problem_of_disk(status) {
             self.add(&format!("node {node}: "), problem);
         } else if free_percent.is_some_and(|percent| percent < MIN_DISK_FREE_PERCENT) {
-            self.warnings.push(format!(
-                "node {node}: less than {MIN_DISK_FREE_PERCENT} % of the disk is free; add space"
-            ));
+            self.warn(
+                format!("node {node}: less than {MIN_DISK_FREE_PERCENT} % of the disk is free"),
+                "add space",
+            );
         }
     }
 
     /// Adds the warnings about a node's certificates, and about the issuers of tokens.
-    fn add_credentials(&mut self, node: &str, status: &StatusReply) {
-        let of_issuers = status.issuer_warnings.iter().map(|text| format!("node {node}: {text}"));
-        self.warnings.extend(of_issuers);
+    fn check_credentials(&mut self, node: &str, status: &StatusReply) {
+        for text in &status.issuer_warnings {
+            self.report.warnings.push(Finding::without_advice(format!("node {node}: {text}")));
+        }
+
         let Some(certificate) = &status.certificate else { return };
         if !certificate.reload_error.is_empty() {
-            self.warnings.push(format!(
-                "node {node}: the new certificate files are invalid, so the old ones stay in use; \
-                 see the reason with: tercet node list"
-            ));
+            let reason = format!(
+                "node {node}: the new certificate files are invalid, so the old ones stay in use"
+            );
+            self.warn(reason, "see the reason with: tercet node list");
         }
-        for (what, seconds_left) in [
-            ("certificate", certificate.seconds_left),
-            ("certificate authority", certificate.authority_seconds_left),
-            (
-                "certificate of its load balancer",
-                certificate.load_balancer_seconds_left.unwrap_or(u64::MAX),
-            ),
-        ] {
-            let days_left = seconds_left / SECONDS_PER_DAY;
-            if days_left < MIN_CERTIFICATE_DAYS {
-                self.certificates.push(ExpiringCertificate {
-                    node: format!("node {node}"),
-                    what,
-                    days_left,
-                });
+
+        self.check_expiry(node, "certificate", certificate.seconds_left);
+        self.check_expiry(node, "certificate authority", certificate.authority_seconds_left);
+        if let Some(seconds_left) = certificate.load_balancer_seconds_left {
+            self.check_expiry(node, "certificate of its load balancer", seconds_left);
+        }
+    }
+
+    fn check_expiry(&mut self, node: &str, what: &'static str, seconds_left: u64) {
+        let days_left = seconds_left / SECONDS_PER_DAY;
+        if days_left < MIN_CERTIFICATE_DAYS {
+            let node = format!("node {node}");
+            self.report.certificates.push(ExpiringCertificate { node, what, days_left });
+        }
+    }
+
+    /// Checks the directory's capacity, the links and clocks, the limits, and whether a restore is complete.
+    fn check_cluster(&mut self, responding: &[RespondingNode]) {
+        let kind = self.kind;
+        if statuses_of(responding).any(|status| status.directory_full) {
+            self.add("all ", Problem::DirectoryFull);
+        }
+
+        for (node, status) in responding {
+            for problem in node_problems(status, responding) {
+                self.add(&format!("node {node} "), problem);
+            }
+        }
+
+        let reached_limits = statuses_of(responding).flat_map(|status| &status.reached_limits);
+        for ReachedLimit { shard, text, names, chosen, reason, advice } in reached_limits {
+            // A node of an older build sends only the text.
+            let reason = if reason.is_empty() { text } else { reason };
+            if !chosen {
+                let problem = Problem::LimitReached { reason, advice };
+                self.add(&format!("{kind}shard {shard} "), problem);
+            }
+            for name in names {
+                self.warn(format!("{name}: {reason}"), advice);
+            }
+        }
+
+        let times = statuses_of(responding).map(cluster_time_ms);
+        if let (Some(earliest), Some(latest)) = (times.clone().min(), times.max())
+            && latest - earliest > MAX_TIME_DIFFERENCE_MS
+        {
+            self.add(&format!("the {kind}"), Problem::TimesDiffer);
+        }
+
+        let mut replicas = statuses_of(responding).flat_map(|status| &status.shards);
+        if replicas.any(|replica| replica.role() == Role::Leader && replica.restored) {
+            self.add(&format!("the {kind}"), Problem::Restored);
+        }
+    }
+
+    fn check_backups(&mut self, responding: &[RespondingNode]) {
+        if let Some(backup) = BackupHealth::of(statuses_of(responding)) {
+            self.report.warnings.extend(backup.warnings());
+            self.report.backup = Some(backup);
+        }
+
+        let omits_app = self.report.backup.as_ref().is_some_and(|backup| !backup.status.covers_app);
+        if omits_app && is_app(statuses_of(responding)) {
+            self.warn(
+                "the backups do not include the payment server",
+                "name its nodes with --backup-with",
+            );
+        }
+
+        if statuses_of(responding).any(|status| status.has_other_backup) {
+            self.warn(
+                "the queue and the payment server were not restored from the same backup, so webhooks may \
+                 be missing or wrong",
+                "restore both from one backup, or tell the merchants to reconcile",
+);
+        }
+    }
+
+    fn check_credits(&mut self, responding: &[RespondingNode]) {
+        let count: u64 = statuses_of(responding).map(|status| status.undeliverable_credits).sum();
+        if count > 0 {
+            self.warn(
+                format!("credits that cannot arrive in their accounts: {count}"),
+                "list them with: redpacket-app ledger suspense list",
+            );
+        }
+    }
+
+    /// Checks that each set has a node that serves it, and that each shard survives the loss of a zone.
+    fn check_placement(&mut self, responding: &[RespondingNode]) {
+        let placement = Placement::from_statuses(statuses_of(responding));
+        let nodes = responding.iter().map(|(node, _)| *node).collect();
+        for set in placement.unserved_units(&nodes) {
+            self.add(&format!("set {set}: "), Problem::Unserved);
+        }
+
+        let kind = self.kind;
+        let flag = if kind == "app " { " --app" } else { "" };
+        let directory = Placement::of_directory(statuses_of(responding));
+        for warning in directory.zone_warnings().into_iter().chain(placement.zone_warnings()) {
+            self.warn(format!("{kind}{}", warning.reason), &format!("{}{flag}", warning.advice));
+        }
+    }
+
+    /// Checks one shard and its replicas. `recover` is the command for the case that its majority is lost.
+    fn check_shard(&mut self, shard: u32, responding: &[RespondingNode], recover: Option<&str>) {
+        let name = shard_name(self.kind, shard, is_app(statuses_of(responding)));
+        let subject = format!("{name}: ");
+        let replicas: Vec<NodeReplica> = responding
+            .iter()
+            .map(|(node, status)| {
+                (*node, status.shards.iter().find(|replica| replica.shard == shard))
+            })
+            .collect();
+        let existing = replicas.iter().filter_map(|&(node, replica)| Some((node, replica?)));
+        let leader = leader(existing.clone()).map(|(_, replica)| replica);
+        let members = replicas.iter().filter(|member| is_member(member, leader));
+
+        for (node, replica) in members.clone() {
+            if replica.is_none() {
+                self.add(&format!("{name}: node {node} "), Problem::NoReplica);
+            }
+        }
+
+        self.check_single_leader(&subject, existing);
+        if let Some(outage) = outage(leader, responding, recover) {
+            self.add(&subject, outage);
+        }
+        if let Some(leader) = leader {
+            self.check_leader(&name, leader, responding);
+        }
+
+        for &(node, replica) in members {
+            let Some(replica) = replica else { continue };
+            // A sick disk is reported already, and explains why a replica does not keep up with the leader.
+            let compared_with = if has_sick_disk(node, responding) { None } else { leader };
+            for problem in replica_problems(node, replica, compared_with) {
+                self.add(&format!("{name}: node {node} "), problem);
             }
         }
     }
 
-    /// Adds the problems of one shard. `shard` is its name in the reasons, such as "queue shard 1".
-    /// `recover` is the command for the case that its majority is lost.
-    fn add_shard(
+    /// Checks that no two replicas of a shard lead in the same term.
+    fn check_single_leader<'a>(
         &mut self,
-        shard: &str,
-        replicas: &[NodeReplica],
-        responding: &[(&str, &StatusReply)],
-        recover: &str,
+        subject: &str,
+        replicas: impl Iterator<Item = (&'a str, &'a ShardStatus)>,
     ) {
-        let existing = replicas.iter().filter_map(|(node, replica)| Some((*node, (*replica)?)));
-        let leaders: Vec<(&str, &ShardStatus)> =
-            existing.filter(|(_, replica)| replica.role() == Role::Leader).collect();
-        let leader = leader(leaders.iter().copied()).map(|(_, replica)| replica);
-        let members: Vec<&NodeReplica> =
-            replicas.iter().filter(|member| is_member(member, leader)).collect();
-        for (node, _) in members.iter().filter(|(_, replica)| replica.is_none()) {
-            self.add(&format!("{shard}: node {node} "), Problem::NoReplica);
-        }
         let mut leaders_by_term: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
-        for (node, replica) in leaders {
-            leaders_by_term.entry(replica.term).or_default().push(node);
+        for (node, replica) in replicas {
+            if replica.role() == Role::Leader {
+                leaders_by_term.entry(replica.term).or_default().push(node);
+            }
         }
+
+        for (term, nodes) in leaders_by_term {
+            if nodes.len() > 1 {
+                self.add(subject, Problem::TwoLeaders { term, nodes: &nodes.join(", ") });
+            }
+        }
+    }
+
+    /// Checks what a leader reports of its shard. `shard` is its name in the reasons, such as "queue shard 1".
+    fn check_leader(&mut self, shard: &str, leader: &ShardStatus, responding: &[RespondingNode]) {
         let subject = format!("{shard}: ");
-        for (&term, nodes) in leaders_by_term.iter().filter(|(_, nodes)| nodes.len() > 1) {
-            self.add(&subject, Problem::TwoLeaders { term, nodes: &nodes.join(", ") });
+        let is_app = is_app(statuses_of(responding));
+        if leader.held {
+            self.add(&subject, Problem::ExpirySuspended);
         }
-        if let Some(outage) = outage(leader, responding, recover) {
-            self.add(&subject, outage);
-        }
-        if leader.is_some_and(|leader| leader.held) {
-            self.add(&subject, Problem::ExpiryHeld);
-        }
-        let is_app = is_app(responding.iter().map(|(_, status)| *status));
-        if leader.is_some_and(|leader| leader.time_ahead) {
+        if leader.time_ahead {
             self.add(&subject, if is_app { Problem::TimeSlowed } else { Problem::TimeAhead });
         }
-        let now_ms =
-            responding.iter().map(|(_, status)| cluster_time_ms(status)).max().unwrap_or(0);
-        self.warnings
-            .extend(leader.into_iter().flat_map(|it| recovery_warnings(shard, it, is_app, now_ms)));
-        // These two are among the problems of the leader's replica.
-        self.is_unavailable |=
-            leader.is_some_and(|leader| !leader.halted.is_empty() || leader.read_only);
-        for (node, replica) in
-            members.iter().filter_map(|(node, replica)| Some((*node, (*replica)?)))
-        {
-            // A sick disk explains why a replica does not keep up with the leader.
-            let has_sick_disk = responding.iter().any(|(other, status)| {
-                *other == node
-                    && matches!(status.disk_health(), DiskHealth::Slow | DiskHealth::Hanging)
-            });
-            for problem in replica_problems(node, replica, leader.filter(|_| !has_sick_disk)) {
-                self.add(&format!("{shard}: node {node} "), problem);
-            }
+
+        let now_ms = statuses_of(responding).map(cluster_time_ms).max().unwrap_or(0);
+        self.report.warnings.extend(recovery_warnings(shard, leader, is_app, now_ms));
+
+        // These two get their reasons as problems of the leader's replica.
+        if !leader.halted.is_empty() || leader.read_only {
+            self.report.is_unavailable = true;
         }
     }
 }
 
-/// What a recovery has left to do or to know.
-fn recovery_warnings(shard: &str, leader: &ShardStatus, is_app: bool, now_ms: u64) -> Vec<String> {
+fn statuses_of<'a>(nodes: &[RespondingNode<'a>]) -> impl Iterator<Item = &'a StatusReply> + Clone {
+    nodes.iter().map(|(_, status)| *status)
+}
+
+fn has_sick_disk(node: &str, responding: &[RespondingNode]) -> bool {
+    responding.iter().any(|(other, status)| {
+        *other == node && matches!(status.disk_health(), DiskHealth::Slow | DiskHealth::Hanging)
+    })
+}
+
+/// The warnings about a shard that was recovered.
+fn recovery_warnings(shard: &str, leader: &ShardStatus, is_app: bool, now_ms: u64) -> Vec<Finding> {
     let mut warnings = Vec::new();
     let voters = leader.members.iter().filter(|member| member.is_voter).count();
     if leader.recovered && voters < REPLICAS {
         let flag = if is_app { " --app" } else { "" };
-        warnings.push(format!(
+        let reason = format!(
             "{shard}: has only {voters} of {REPLICAS} voters after its recovery, so the next loss may \
-             be final; add nodes with: tercet node add{flag}"
-        ));
+             be final"
+        );
+        warnings.push(Finding::new(reason, format!("add nodes with: tercet node add{flag}")));
     }
+
     let has_gap = leader.lost_records > 0 && now_ms < leader.last_gap_ms + GAP_WARNING_MS;
     // A ledger needs no warning: it is read-only until its lost payments are booked.
     if has_gap && leader.kind() == ShardKind::Packets {
-        warnings.push(format!(
+        let reason = format!(
             "{shard}: {} notices of other sets were lost in its recovery, so some users' lists of red \
-             packets and chats are incomplete; no money depends on them",
+             packets and chats are incomplete",
             leader.lost_records
-        ));
+        );
+        warnings.push(Finding::new(reason, "no money depends on them"));
     } else if has_gap && leader.kind() != ShardKind::Ledger {
-        warnings.push(format!(
-            "{shard}: {} records of other shards were lost in its recovery; see \"What may be lost\" \
-             in docs/operate/recover.md",
+        let reason = format!(
+            "{shard}: {} records of other shards were lost in its recovery",
             leader.lost_records
-        ));
+        );
+        warnings.push(Finding::new(reason, "see \"What may be lost\" in docs/operate/recover.md"));
     }
     warnings
 }
@@ -376,13 +501,14 @@ fn recovery_warnings(shard: &str, leader: &ShardStatus, is_app: bool, now_ms: u6
 /// A node's [`FORMAT_VERSION`], if it is not that of this build.
 #[must_use]
 pub fn other_format_version(status: &StatusReply) -> Option<u32> {
-    Some(status.format_version.max(1)).filter(|version| *version != u32::from(FORMAT_VERSION))
+    let version = status.format_version.max(1);
+    if version == u32::from(FORMAT_VERSION) { None } else { Some(version) }
 }
 
 /// What is wrong with a node's disk, and the next step.
 #[must_use]
 pub fn disk_problem(status: &StatusReply) -> Option<String> {
-    problem_of_disk(status).map(|problem| problem.to_string())
+    problem_of_disk(status).map(|problem| problem.finding().to_string())
 }
 
 fn problem_of_disk(status: &StatusReply) -> Option<Problem<'static>> {
@@ -410,24 +536,21 @@ fn shard_name(kind: &str, shard: u32, is_app: bool) -> String {
     format!("{kind}shard {shard} ({content} of set {})", (shard - 1) / 2)
 }
 
-fn most_common_cluster_id(nodes: &[NodeState]) -> u64 {
+/// The id that most nodes report, and among equally common ones the highest. It is 0 if none has one.
+fn most_common_cluster_id<E>(nodes: &[NodeState<E>]) -> u64 {
     let statuses = nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
     let ids = statuses.map(|status| status.cluster_id).filter(|id| *id != 0);
-    let count = |id: u64| ids.clone().filter(|other| *other == id).count();
-    ids.clone().max_by_key(|id| (count(*id), *id)).unwrap_or(0)
+    ids.clone().max_by_key(|id| (ids.clone().filter(|other| other == id).count(), *id)).unwrap_or(0)
 }
 
-/// The time by which a node works, in milliseconds since the Unix epoch.
+/// The cluster time of a node, in milliseconds since the Unix epoch.
 #[must_use]
 pub const fn cluster_time_ms(status: &StatusReply) -> u64 {
     status.wall_ms.saturating_add_signed(status.clock_offset_ms.saturating_neg())
 }
 
 /// The problems of a node's links, of its clock, and of its view of the directory.
-fn node_problems<'a>(
-    status: &'a StatusReply,
-    responding: &[(&str, &StatusReply)],
-) -> Vec<Problem<'a>> {
+fn node_problems<'a>(status: &'a StatusReply, responding: &[RespondingNode]) -> Vec<Problem<'a>> {
     let mut problems = Vec::new();
     for fault in &status.link_faults {
         let peer = fault.node.as_str();
@@ -438,6 +561,7 @@ fn node_problems<'a>(
             problems.push(Problem::LinkBroken { peer });
         }
     }
+
     if status.clock_offset_ms != 0 {
         let direction = if status.clock_offset_ms > 0 { "ahead of" } else { "behind" };
         problems.push(Problem::ClockOffset { direction });
@@ -448,12 +572,13 @@ fn node_problems<'a>(
     if status.lacks_queue {
         problems.push(Problem::QueueUnreachable);
     }
-    let is_stale_directory = |replica: &ShardStatus| {
+
+    let is_directory_stale = status.shards.iter().any(|replica| {
         replica.shard == ShardId::DIRECTORY.0
             && replica.kind() == ShardKind::Directory
             && replica.cut_off
-    };
-    if status.shards.iter().any(is_stale_directory) {
+    });
+    if is_directory_stale {
         problems.push(Problem::DirectoryStale);
     }
     problems
@@ -462,18 +587,22 @@ fn node_problems<'a>(
 /// Why a shard with this leader cannot commit a write, or refuses sends.
 fn outage<'a>(
     leader: Option<&ShardStatus>,
-    responding: &[(&str, &StatusReply)],
-    recover: &'a str,
+    responding: &[RespondingNode],
+    recover: Option<&'a str>,
 ) -> Option<Problem<'a>> {
     let Some(leader) = leader else {
         return Some(Problem::NoLeader { recover });
     };
+
     let voters = leader.members.iter().filter(|member| member.is_voter);
-    let disk_of = |voter: &str| {
-        responding.iter().find(|(node, _)| *node == voter).map(|(_, status)| status.disk_health())
-    };
-    let disks: Vec<_> = voters.map(|voter| disk_of(&voter.node)).collect();
+    let disks: Vec<Option<DiskHealth>> = voters
+        .map(|voter| {
+            let (_, status) = responding.iter().find(|(node, _)| *node == voter.node)?;
+            Some(status.disk_health())
+        })
+        .collect();
     let writable = disks.iter().flatten().filter(|disk| **disk != DiskHealth::Hanging).count();
+
     if disks.contains(&Some(DiskHealth::Hanging)) && writable <= disks.len() / 2 {
         Some(Problem::MajorityHanging)
     } else if leader.cut_off {
@@ -526,6 +655,7 @@ pub fn is_behind(node: &str, replica: &ShardStatus, leader: &ShardStatus) -> boo
     replica.behind || leader.members.iter().any(|member| member.node == node && member.is_behind)
 }
 
+/// The problems of the replica on `node`. It is compared with `leader`, if that is given.
 fn replica_problems<'a>(
     node: &str,
     replica: &'a ShardStatus,
@@ -568,7 +698,8 @@ mod tests {
 
     /// The reasons without their next steps, which all must have.
     fn causes(report: &HealthReport) -> Vec<&str> {
-        report.reasons.iter().map(|reason| reason.split_once("; ").expect(reason).0).collect()
+        assert!(report.reasons.iter().all(|finding| !finding.advice.is_empty()), "{report:?}");
+        report.reasons.iter().map(|finding| finding.reason.as_str()).collect()
     }
 
     fn blank_status() -> StatusReply {
@@ -590,7 +721,7 @@ mod tests {
             StatusReply { shards, disk_free_bytes: 50, disk_bytes: 100, ..blank_status() }
         });
         change(&mut statuses);
-        let statuses = statuses.map(Ok);
+        let statuses = statuses.map(Ok::<_, String>);
         let mut report = HealthReport::default();
         report.add_nodes("", &names.into_iter().zip(&statuses).collect::<Vec<_>>());
         report
@@ -648,8 +779,11 @@ mod tests {
             ),
             (
                 |[node, ..]| {
-                    node.reached_limits
-                        .push(ReachedLimit { text: "a; b".into(), ..Default::default() });
+                    node.reached_limits.push(ReachedLimit {
+                        reason: "a".into(),
+                        advice: "b".into(),
+                        ..Default::default()
+                    });
                 },
                 "degraded",
                 "shard 0 has reached a limit",
@@ -719,7 +853,7 @@ mod tests {
             let down = Err("timeout".to_owned());
             let mut report = HealthReport::default();
             report.add_nodes("", &[("1", &up), ("2", &down), ("3", &down)]);
-            let text = report.reasons.join("\n");
+            let text = report.reason_lines().join("\n");
             assert!(text.contains("run: tercet recover --lost 2,3 --dry-run"), "{text}");
             assert!(!text.contains("replace"), "{text}");
         }
@@ -736,7 +870,7 @@ mod tests {
                 ShardStatus { kind: kind.into(), lost_records: 5, ..ShardStatus::default() };
             let warnings = recovery_warnings("shard 1", &leader, false, 0);
             assert_eq!(warnings.len(), usize::from(expected.is_some()), "{warnings:?}");
-            assert!(expected.is_none_or(|text| warnings[0].contains(text)), "{warnings:?}");
+            assert!(expected.is_none_or(|it| warnings[0].advice.contains(it)), "{warnings:?}");
         }
     }
 

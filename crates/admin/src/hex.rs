@@ -9,10 +9,11 @@ pub fn to_hex(bytes: &[u8]) -> String {
 /// Decodes hex. Returns `None` unless the text consists of pairs of hex digits.
 #[must_use]
 pub fn from_hex(hex: &str) -> Option<Vec<u8>> {
-    let byte_at = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
-    let is_valid =
-        hex.len().is_multiple_of(2) && hex.bytes().all(|digit| digit.is_ascii_hexdigit());
-    if is_valid { (0..hex.len()).step_by(2).map(byte_at).collect() } else { None }
+    if !hex.len().is_multiple_of(2) || !hex.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return None;
+    }
+
+    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).ok()).collect()
 }
 
 #[cfg(test)]

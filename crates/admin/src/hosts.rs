@@ -22,7 +22,7 @@ impl NodeHosts {
         Self(BTreeMap::new())
     }
 
-    /// Those of all members that these nodes know.
+    /// The hosts of all members that these nodes know.
     pub(crate) fn of<'a>(statuses: impl Iterator<Item = &'a StatusReply>) -> Self {
         let mut hosts = Self::new();
         for member in statuses.flat_map(|status| &status.shards).flat_map(|shard| &shard.members) {
@@ -60,7 +60,9 @@ impl NodeHosts {
 
         for part in parts {
             let is_word = named.is_empty() || named.ends_with(char::is_whitespace);
-            let end = part.find(|it: char| !it.is_ascii_alphanumeric()).unwrap_or(part.len());
+            let end = part
+                .find(|character: char| !character.is_ascii_alphanumeric())
+                .unwrap_or(part.len());
             let (node, rest) = part.split_at(end);
             named += &match self.0.get(node) {
                 Some(host) if is_word && !rest.starts_with(" (") => {

@@ -2,6 +2,7 @@
 //! problems, and the placement and the comparison of replicas.
 
 mod backup_health;
+mod finding;
 pub mod health;
 pub mod hex;
 pub mod hosts;
@@ -14,5 +15,6 @@ pub mod recovery;
 pub mod replica_check;
 
 pub use backup_health::BackupHealth;
+pub use finding::Finding;
 pub use node_kind::NodeKind;
 pub use tercet_machine::{FORMAT_VERSION, IDENTITY_FILE, format_version_of};

@@ -13,6 +13,9 @@ pub enum NodeKind {
 
 impl std::fmt::Display for NodeKind {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if *self == Self::Queue { "queue" } else { "app" })
+        f.write_str(match self {
+            Self::Queue => "queue",
+            Self::App => "app",
+        })
     }
 }

@@ -1,4 +1,4 @@
-//! Plans which nodes hold the replicas of the shards, for both servers. The *load* of a node is the
+//! Plans which nodes get the replicas of the shards, for both servers. The *load* of a node is the
 //! number of units in which it votes. A unit is a queue shard, or the shards of a set.
 //!
 //! ```text
@@ -18,6 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tercet_machine::placement::{Candidate, count_in_zone, majority_zone, place_unit};
 use tercet_proto::admin::v1::{Role, ShardStatus, StatusReply};
+
+use crate::finding::Finding;
 
 /// The default number of replicas of a shard.
 pub const REPLICAS: usize = 3;
@@ -79,11 +81,15 @@ impl ShardMembers {
     /// The members according to the status of the shard's leader.
     #[must_use]
     pub fn from_status(leader: &ShardStatus) -> Self {
-        let nodes = |is_voter| {
-            let members = leader.members.iter().filter(|member| member.is_voter == is_voter);
-            members.map(|member| member.node.clone()).collect()
-        };
-        Self { leader: leader.leader.clone(), voters: nodes(true), learners: nodes(false) }
+        let mut members = Self { leader: leader.leader.clone(), ..Self::default() };
+        for member in &leader.members {
+            if member.is_voter {
+                members.voters.insert(member.node.clone());
+            } else {
+                members.learners.insert(member.node.clone());
+            }
+        }
+        members
     }
 
     fn contains(&self, node: &str) -> bool {
@@ -126,11 +132,13 @@ impl Placement {
         statuses: impl IntoIterator<Item = &'a StatusReply>,
         is_wanted: fn(u32) -> bool,
     ) -> Self {
-        let (mut placement, mut leaders) = (Self::default(), BTreeMap::<u32, &ShardStatus>::new());
+        let mut placement = Self::default();
+        let mut leaders: BTreeMap<u32, &ShardStatus> = BTreeMap::new();
         for status in statuses {
             placement.shards_per_unit = placement.shards_per_unit.max(status.shards_per_unit);
             // A node knows its own zone before the directory does.
             placement.zones.insert(status.node.clone(), status.zone.clone());
+
             for shard in status.shards.iter().filter(|shard| shard.role() == Role::Leader) {
                 // If two replicas report that they lead, the one with the earlier term is out of date.
                 if leaders.get(&shard.shard).is_none_or(|other| other.term < shard.term) {
@@ -138,12 +146,17 @@ impl Placement {
                 }
             }
         }
+
         for member in leaders.values().flat_map(|leader| &leader.members) {
             placement.zones.entry(member.node.clone()).or_insert_with(|| member.zone.clone());
         }
-        leaders.retain(|shard, _| is_wanted(*shard));
-        let members = |(shard, leader)| (shard, ShardMembers::from_status(leader));
-        Self { shards: leaders.into_iter().map(members).collect(), ..placement }
+
+        for (shard, leader) in leaders {
+            if is_wanted(shard) {
+                placement.shards.insert(shard, ShardMembers::from_status(leader));
+            }
+        }
+        placement
     }
 
     /// How many consecutive shards have the same members.
@@ -164,24 +177,26 @@ impl Placement {
         self.zones.get(node).map_or("", String::as_str)
     }
 
-    /// The zone that holds a majority of these voters.
+    /// The zone that contains a majority of these voters.
     #[must_use]
     pub fn majority_zone(&self, voters: &BTreeSet<String>) -> Option<String> {
         let zones: Vec<&str> = voters.iter().map(|node| self.zone(node)).collect();
         majority_zone(&zones).map(str::to_owned)
     }
 
-    /// For each shard that would not survive the loss of a zone, a text that begins with "shard".
+    /// For each shard that would not survive the loss of a zone, a warning that begins with "shard".
     #[must_use]
-    pub fn zone_warnings(&self) -> Vec<String> {
-        let warning = |(shard, members): (&u32, &ShardMembers)| {
-            let zone = self.majority_zone(&members.voters)?;
-            Some(format!(
-                "shard {shard}: zone {zone} holds a majority of its voters; with nodes in three \
-                 zones, run: tercet shard rebalance"
-            ))
-        };
-        self.shards.iter().filter_map(warning).collect()
+    pub fn zone_warnings(&self) -> Vec<Finding> {
+        let mut warnings = Vec::new();
+        for (shard, members) in &self.shards {
+            if let Some(zone) = self.majority_zone(&members.voters) {
+                warnings.push(Finding::new(
+                    format!("shard {shard}: zone {zone} holds a majority of its voters"),
+                    "with nodes in three zones, run: tercet shard rebalance",
+                ));
+            }
+        }
+        warnings
     }
 
     /// The units whose shards all have leaders, although none of `nodes` votes in all of them.
@@ -191,20 +206,23 @@ impl Placement {
         for (shard, members) in &self.shards {
             units.entry(self.unit_of(*shard)).or_default().push(members);
         }
+
         units.retain(|_, shards| {
-            let votes_in_all = |node: &&str| shards.iter().all(|it| it.voters.contains(*node));
-            shards.len() > 1 && !nodes.iter().any(votes_in_all)
+            let is_served = nodes
+                .iter()
+                .any(|node| shards.iter().all(|members| members.voters.contains(*node)));
+            shards.len() > 1 && !is_served
         });
         units.into_keys().collect()
     }
 
     /// Whether a move gives a zone a majority of a shard in which none has one.
     #[must_use]
-    pub fn breaks_zones(&self, ReplicaMove { shard, add, remove }: &ReplicaMove) -> bool {
-        self.shards.get(shard).is_some_and(|members| {
-            self.crowding(members, None, None) == 0
-                && self.crowding(members, add.as_deref(), remove.as_deref()) > 0
-        })
+    pub fn breaks_zones(&self, replica_move: &ReplicaMove) -> bool {
+        let ReplicaMove { shard, add, remove } = replica_move;
+        let Some(members) = self.shards.get(shard) else { return false };
+        self.crowding(members, None, None) == 0
+            && self.crowding(members, add.as_deref(), remove.as_deref()) > 0
     }
 
     /// The first shard that `plan` leaves with a majority in one zone although it had none, and that zone.
@@ -214,14 +232,18 @@ impl Placement {
         for replica_move in plan {
             after.add_to_plan(&mut Vec::new(), replica_move.clone());
         }
+
         after.shards.iter().find_map(|(shard, members)| {
             let is_broken = self.crowding(self.shards.get(shard)?, None, None) == 0
                 && after.crowding(members, None, None) > 0;
-            Some((*shard, after.majority_zone(&members.voters).filter(|_| is_broken)?))
+            if !is_broken {
+                return None;
+            }
+            Some((*shard, after.majority_zone(&members.voters)?))
         })
     }
 
-    /// How many voters too many the fullest zone of a shard has after a change.
+    /// By how many voters the fullest zone of a shard exceeds a minority, after adding and removing a voter.
     fn crowding(&self, members: &ShardMembers, add: Option<&str>, remove: Option<&str>) -> usize {
         let voters = members.voters.iter().map(String::as_str).filter(|node| Some(*node) != remove);
         let zones: Vec<&str> = voters.chain(add).map(|node| self.zone(node)).collect();
@@ -249,22 +271,22 @@ impl Placement {
         nodes: &BTreeSet<String>,
         leaving: Option<&str>,
     ) -> Option<String> {
-        let cost = |node: &&String| {
+        let best = nodes.difference(&members.voters).min_by_key(|node| {
             let crowding = self.crowding(members, Some(node), leaving);
             (crowding, !members.learners.contains(*node), self.load(node))
-        };
-        nodes.difference(&members.voters).min_by_key(cost).cloned()
+        });
+        best.cloned()
     }
 
     /// A voter among `nodes` in the fullest zone, with the highest load. If several have that load,
     /// a follower is preferred.
     fn node_to_remove(&self, members: &ShardMembers, nodes: &BTreeSet<String>) -> Option<String> {
         let zones: Vec<&str> = members.voters.iter().map(|node| self.zone(node)).collect();
-        let cost = |node: &&String| {
+        let best = members.voters.intersection(nodes).min_by_key(|node| {
             let in_zone = count_in_zone(&zones, self.zone(node)).max(1);
             (Reverse((in_zone, self.load(node))), **node == members.leader)
-        };
-        members.voters.intersection(nodes).min_by_key(cost).cloned()
+        });
+        best.cloned()
     }
 
     /// Appends a move to the plan, and updates this placement as if the move were complete.
@@ -284,7 +306,8 @@ impl Placement {
 
     /// This placement with only the first shard of each unit.
     fn first_shards(&self) -> Self {
-        let (mut first, mut units) = (self.clone(), BTreeSet::new());
+        let mut first = self.clone();
+        let mut units = BTreeSet::new();
         first.shards.retain(|shard, _| units.insert(self.unit_of(*shard)));
         first
     }
@@ -296,8 +319,10 @@ impl Placement {
         follows: impl Fn(&ShardMembers) -> bool,
         plan_first: impl FnOnce(&mut Self, &mut Vec<ReplicaMove>),
     ) -> Vec<ReplicaMove> {
-        let (mut first, mut plan) = (self.first_shards(), Vec::new());
+        let mut first = self.first_shards();
+        let mut plan = Vec::new();
         plan_first(&mut first, &mut plan);
+
         for (shard, members) in self.shards.iter().filter(|(_, members)| follows(members)) {
             if let Some((_, target)) = first.shards.range(..=*shard).next_back()
                 && !first.shards.contains_key(shard)
@@ -305,12 +330,12 @@ impl Placement {
                 plan.extend(moves_to(*shard, members, &target.voters));
             }
         }
-        self.node_by_node(plan)
+        self.interleave(plan)
     }
 
     /// Orders the moves of a unit so that its shards take turns. A node serves a unit only if it
-    /// votes in all its shards, so after the moves of one whole shard no node might serve it.
-    fn node_by_node(&self, plan: Vec<ReplicaMove>) -> Vec<ReplicaMove> {
+    /// votes in all its shards, so if one shard were moved completely first, no node might serve it.
+    fn interleave(&self, plan: Vec<ReplicaMove>) -> Vec<ReplicaMove> {
         let mut later_moves: BTreeMap<u32, usize> = BTreeMap::new();
         let mut ordered = BTreeMap::new();
         for replica_move in plan.into_iter().rev() {
@@ -328,14 +353,18 @@ impl Placement {
     #[must_use]
     pub fn new_unit(&self, nodes: &BTreeSet<String>) -> Vec<String> {
         let first = self.first_shards();
-        let candidate = |node: &String| Candidate {
-            node: node.clone(),
-            zone: self.zone(node).to_owned(),
-            replicas: first.load(node),
-            leaders: first.shards.values().filter(|members| members.leader == *node).count(),
-        };
+        let mut candidates: Vec<_> = nodes
+            .iter()
+            .map(|node| Candidate {
+                node: node.clone(),
+                zone: self.zone(node).to_owned(),
+                replicas: first.load(node),
+                leaders: first.shards.values().filter(|members| members.leader == *node).count(),
+            })
+            .collect();
+
         let replicas = self.shards.values().next().map_or(REPLICAS, ShardMembers::target_replicas);
-        place_unit(&mut nodes.iter().map(candidate).collect::<Vec<_>>(), replicas)
+        place_unit(&mut candidates, replicas)
     }
 
     /// The moves that give all shards of a unit these voters.
@@ -343,7 +372,7 @@ impl Placement {
     pub fn move_unit(&self, unit: u32, voters: &BTreeSet<String>) -> Vec<ReplicaMove> {
         let shards = self.shards.iter().filter(|(shard, _)| self.unit_of(**shard) == unit);
         let moves = shards.flat_map(|(shard, members)| moves_to(*shard, members, voters));
-        self.node_by_node(moves.collect())
+        self.interleave(moves.collect())
     }
 
     /// The moves that balance the replicas over `nodes` and their zones, and give each shard
@@ -357,11 +386,13 @@ impl Placement {
                 for shard in first.shards.keys().copied().collect::<Vec<_>>() {
                     first.resize(shard, nodes, replicas, plan);
                 }
+
                 while let Some(next) =
                     first.zone_move(nodes).or_else(|| first.balancing_move(nodes))
                 {
                     first.add_to_plan(plan, next);
                 }
+
                 // The remaining learners are left over from moves that are no longer needed.
                 for (shard, members) in &first.shards {
                     plan.extend(moves_to(*shard, members, &members.voters));
@@ -394,8 +425,10 @@ impl Placement {
         while let Some(next) = self.zone_move(nodes) {
             self.add_to_plan(&mut plan, next);
         }
+
         // Three voters need fewer nodes outside the largest zone than five.
-        let (mut smaller, mut smaller_plan) = (self.clone(), plan.clone());
+        let mut smaller = self.clone();
+        let mut smaller_plan = plan.clone();
         smaller.resize(DIRECTORY, nodes, Some(REPLICAS), &mut smaller_plan);
         let is_better = smaller.zone_warnings().len() < self.zone_warnings().len();
         if is_better { smaller_plan } else { plan }
@@ -419,7 +452,8 @@ impl Placement {
     /// How many of `voters` the shards have beyond a minority of them, in total.
     fn excess_of(&self, voters: &BTreeSet<String>) -> usize {
         let minority = voters.len().saturating_sub(1) / 2;
-        let shared = self.shards.values().map(|it| it.voters.intersection(voters).count());
+        let shared =
+            self.shards.values().map(|members| members.voters.intersection(voters).count());
         shared.map(|count| count.saturating_sub(minority)).sum()
     }
 
@@ -432,6 +466,7 @@ impl Placement {
     ) -> Option<ReplicaMove> {
         let excess = units.excess_of(&members.voters);
         let crowding = self.crowding(members, None, None);
+
         for remove in members.voters.intersection(nodes) {
             for add in nodes.difference(&members.voters) {
                 let mut voters = members.voters.clone();
@@ -440,10 +475,9 @@ impl Placement {
 
                 let keeps_zones = self.crowding(members, Some(add), Some(remove)) <= crowding;
                 if keeps_zones && units.excess_of(&voters) < excess {
-                    let add = Some(add.clone());
                     return Some(ReplicaMove {
                         shard: DIRECTORY,
-                        add,
+                        add: Some(add.clone()),
                         remove: Some(remove.clone()),
                     });
                 }
@@ -452,6 +486,7 @@ impl Placement {
         None
     }
 
+    /// Plans the moves that give a shard `replicas` voters, or else its target number, as far as `nodes` allow.
     fn resize(
         &mut self,
         shard: u32,
@@ -459,9 +494,11 @@ impl Placement {
         replicas: Option<usize>,
         plan: &mut Vec<ReplicaMove>,
     ) {
-        let target = replicas.or(self.shards.get(&shard).map(ShardMembers::target_replicas));
+        let Some(members) = self.shards.get(&shard) else { return };
+        let target = replicas.unwrap_or(members.target_replicas());
+
         // This ends, because each move brings the number of voters closer to the target.
-        while let Some((members, target)) = self.shards.get(&shard).zip(target) {
+        while let Some(members) = self.shards.get(&shard) {
             let (add, remove) = match members.voters.len().cmp(&target) {
                 Ordering::Less => (self.node_to_add(members, nodes, None), None),
                 Ordering::Greater => (None, self.node_to_remove(members, nodes)),
@@ -477,11 +514,17 @@ impl Placement {
     /// A move that takes a voter out of a zone with too many.
     fn zone_move(&self, nodes: &BTreeSet<String>) -> Option<ReplicaMove> {
         self.shards.iter().find_map(|(shard, members)| {
-            let before = Some(self.crowding(members, None, None)).filter(|before| *before > 0)?;
+            let before = self.crowding(members, None, None);
+            if before == 0 {
+                return None;
+            }
+
             let remove = self.node_to_remove(members, nodes)?;
             let add = self.node_to_add(members, nodes, Some(&remove))?;
-            let is_better = self.crowding(members, Some(&add), Some(&remove)) < before;
-            is_better.then_some(ReplicaMove { shard: *shard, add: Some(add), remove: Some(remove) })
+            if self.crowding(members, Some(&add), Some(&remove)) >= before {
+                return None;
+            }
+            Some(ReplicaMove { shard: *shard, add: Some(add), remove: Some(remove) })
         })
     }
 
@@ -492,31 +535,42 @@ impl Placement {
             nodes.iter().map(|node| (node, self.load(node))).collect();
         let mut targets: Vec<_> = loads.iter().collect();
         targets.sort_by_key(|(_, load)| **load);
-        targets.into_iter().find_map(|(to, load)| {
-            let shards = self.shards.iter().filter(|(_, members)| !members.voters.contains(*to));
-            let candidates = shards
-                .flat_map(|(shard, members)| {
-                    members.voters.iter().map(move |from| (*shard, members, from))
-                })
-                .filter(|(_, members, from)| {
-                    loads.get(from).is_some_and(|from_load| *from_load >= load + 2)
-                        && self.crowding(members, Some(to), Some(from))
-                            <= self.crowding(members, None, None)
-                });
-            // Takes a replica from the most loaded node. A follower is preferred, because a change
-            // of leader pauses the shard. After that, a shard that has a learner on `to` is.
-            let cost = |(shard, members, from): &(u32, &ShardMembers, &String)| {
-                let is_leader = members.leader == **from;
-                (
-                    Reverse(loads.get(from).copied()),
-                    is_leader,
-                    !members.learners.contains(*to),
-                    *shard,
-                )
-            };
-            let (shard, _, from) = candidates.min_by_key(cost)?;
-            Some(ReplicaMove { shard, add: Some((*to).clone()), remove: Some(from.clone()) })
-        })
+
+        targets.into_iter().find_map(|(to, load)| self.balancing_move_to(to, *load, &loads))
+    }
+
+    /// The best such move to the node `to`, which has the load `to_load`.
+    fn balancing_move_to(
+        &self,
+        to: &str,
+        to_load: usize,
+        loads: &BTreeMap<&String, usize>,
+    ) -> Option<ReplicaMove> {
+        let mut candidates = Vec::new();
+        for (shard, members) in &self.shards {
+            if members.voters.contains(to) {
+                continue;
+            }
+
+            let crowding = self.crowding(members, None, None);
+            for from in &members.voters {
+                let Some(&from_load) = loads.get(from) else { continue };
+                if from_load < to_load + 2
+                    || self.crowding(members, Some(to), Some(from)) > crowding
+                {
+                    continue;
+                }
+
+                // The most loaded node comes first. Then a follower is preferred, because a change of leader pauses
+                // the shard, and then a shard that has a learner on `to`.
+                let is_leader = members.leader == *from;
+                let cost = (Reverse(from_load), is_leader, !members.learners.contains(to));
+                candidates.push((cost, *shard, from));
+            }
+        }
+
+        let (_, shard, from) = candidates.into_iter().min()?;
+        Some(ReplicaMove { shard, add: Some(to.to_owned()), remove: Some(from.clone()) })
     }
 
     /// The moves that take all replicas from `node` to the least loaded of `nodes`. If no node can
@@ -532,9 +586,13 @@ impl Placement {
                     if !members.contains(node) {
                         continue;
                     }
+
                     let remaining = members.voters.iter().filter(|voter| *voter != node).count();
-                    let add = first.node_to_add(&members, &targets, Some(node));
-                    let add = add.filter(|_| remaining < members.target_replicas());
+                    let add = if remaining < members.target_replicas() {
+                        first.node_to_add(&members, &targets, Some(node))
+                    } else {
+                        None
+                    };
                     first.add_to_plan(
                         plan,
                         ReplicaMove { shard, add, remove: Some(node.to_owned()) },
@@ -550,16 +608,18 @@ fn moves_to(shard: u32, members: &ShardMembers, voters: &BTreeSet<String>) -> Ve
     let mut added = voters.difference(&members.voters).cloned();
     let mut removed =
         members.voters.difference(voters).chain(members.learners.difference(voters)).cloned();
-    // An interrupted move has left a voter too many. It goes before the next one comes.
-    let mut surplus = 0..members.voters.len().saturating_sub(voters.len());
-    let next = || {
-        let add = if surplus.next().is_some() { None } else { added.next() };
-        match (add, removed.next()) {
-            (None, None) => None,
-            (add, remove) => Some(ReplicaMove { shard, add, remove }),
+    // An interrupted move may have left a voter too many. It is removed before the next one is added.
+    let surplus = members.voters.len().saturating_sub(voters.len());
+
+    let mut moves = Vec::new();
+    loop {
+        let add = if moves.len() < surplus { None } else { added.next() };
+        let remove = removed.next();
+        if add.is_none() && remove.is_none() {
+            return moves;
         }
-    };
-    std::iter::from_fn(next).collect()
+        moves.push(ReplicaMove { shard, add, remove });
+    }
 }
 
 #[cfg(test)]

@@ -1,140 +1,235 @@
 //! The list of everything that makes a cluster unhealthy.
 //!
-//! A text follows its subject, such as "node 2" or "shard 1:", and has the form "cause; next step".
+//! A reason follows its subject, such as "node 2" or "shard 1:".
 //! It has no figure that keeps changing, because it is also the label of an alert.
 
 use tercet_machine::FORMAT_VERSION;
 
+use crate::finding::Finding;
+
+const ACCEPT_TIME: &str = "tercet cluster accept-time";
+
 /// A reason why a cluster is not healthy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Problem<'a> {
     // Of the cluster.
-    #[error("node has a shard; start the nodes")]
     NoShards,
-    #[error("names are in use, so no queue or topic can be created; delete some")]
     DirectoryFull,
-    #[error(
-        "nodes disagree on the time; correct their system clocks, and run: tercet cluster \
-         accept-time"
-    )]
     TimesDiffer,
-    #[error(
-        "cluster was restored from a backup and is held, so nothing expires, and no push or schedule \
-         is sent; see what waits, and end the hold with: tercet cluster release"
-    )]
     Restored,
 
     // Of a node.
-    #[error("is down: {reason}; start it again, check its network, or replace it")]
-    Down { reason: &'a str },
+    Down {
+        reason: &'a str,
+    },
     /// No node can be replaced while a shard has no majority.
-    #[error("is down: {reason}; start it again, or check its network")]
-    DownWithoutMajority { reason: &'a str },
-    #[error("has format version {0}, not {FORMAT_VERSION}; run the same build on all nodes")]
+    DownWithoutMajority {
+        reason: &'a str,
+    },
     OtherFormat(u32),
-    #[error(
-        "belongs to another cluster, or to this one before a restore; stop that process, or \
-         correct the address"
-    )]
     OtherCluster,
-    #[error("the disk is slow; repair it, or raise --timer-scale on all nodes")]
     DiskSlow,
-    #[error("the disk is nearly full; free or add space")]
     DiskNearlyFull,
-    #[error("the disk hangs; repair it, or replace the node")]
     DiskHanging,
-    #[error("reaches node {peer} only through another node; check the network between them")]
-    LinkRelayed { peer: &'a str },
-    #[error("cannot reach node {peer}; check the network between them")]
-    LinkBroken { peer: &'a str },
-    #[error(
-        "has a system clock that is far {direction} the cluster's time; correct the clock, or if \
-         it is right, run: tercet cluster accept-time"
-    )]
-    ClockOffset { direction: &'static str },
-    #[error(
-        "refuses all signed calls, because their time is far from its own; check the clocks of the \
-         nodes and of the clients"
-    )]
+    LinkRelayed {
+        peer: &'a str,
+    },
+    LinkBroken {
+        peer: &'a str,
+    },
+    ClockOffset {
+        direction: &'static str,
+    },
     SignaturesRefused,
-    #[error(
-        "reaches no leader of the directory, so it learns of no new queue and no revoked key; start \
-         a majority of shard 0, which is the directory, or check the network"
-    )]
     DirectoryStale,
-    #[error(
-        "gets no answer from the queue cluster, so credits and webhooks can wait; check the queue \
-         nodes, and the network to them"
-    )]
     QueueUnreachable,
 
     // Of a shard.
-    #[error(
-        "no leader; unless one is elected within seconds, start a majority of its voters, \
-         or if their disks are lost, run: {recover}"
-    )]
-    NoLeader { recover: &'a str },
-    #[error("two leaders in term {term}: nodes {nodes}; stop one of them")]
-    TwoLeaders { term: u64, nodes: &'a str },
-    #[error("no majority can write to its disk; repair the disks")]
+    NoLeader {
+        recover: Option<&'a str>,
+    },
+    TwoLeaders {
+        term: u64,
+        nodes: &'a str,
+    },
     MajorityHanging,
-    #[error(
-        "no majority answers the leader; start its voters, check the network, or if their disks are \
-         lost, run: {recover}"
-    )]
-    NoMajority { recover: &'a str },
-    #[error("writes wait, and none completes; check the disks and the network of its voters")]
+    NoMajority {
+        recover: Option<&'a str>,
+    },
     WritesStalled,
-    #[error("sends are refused because disks are nearly full; free or add space")]
     NoSpace,
-    #[error(
-        "no node has run for more than an hour, or the clocks are wrong, so old messages do not \
-         expire and overdue schedules are stopped; if the clocks are right, and these messages may \
-         expire, run: tercet cluster accept-time"
-    )]
-    ExpiryHeld,
-    #[error(
-        "its time is far ahead of the system clocks; check them, and run: tercet cluster \
-         accept-time"
-    )]
+    ExpirySuspended,
     TimeAhead,
-    #[error(
-        "its time is far ahead of the system clocks, and runs a tenth slower until it is right; \
-         check the clocks"
-    )]
     TimeSlowed,
-    #[error("has reached a limit: {text}")]
-    LimitReached { text: &'a str },
+    LimitReached {
+        reason: &'a str,
+        advice: &'a str,
+    },
 
     // Of a set.
-    #[error(
-        "no running node votes in both of its shards, so nobody serves it; finish its move with: \
-         redpacket-app set move"
-    )]
     Unserved,
 
     // Of a replica.
-    #[error("has no replica; read its log")]
     NoReplica,
-    #[error("has halted: {reason}; see docs/runbooks/halted-shard.md")]
-    Halted { reason: &'a str },
-    #[error("has damaged data: {damage}; if this repeats, replace the disk")]
-    Repairing { damage: &'a str },
-    #[error("cannot receive its copy of the shard: {error}")]
-    SnapshotFailed { error: &'a str },
-    #[error("is read-only after a recovery; run: redpacket-app unlock")]
+    Halted {
+        reason: &'a str,
+    },
+    Repairing {
+        damage: &'a str,
+    },
+    SnapshotFailed {
+        error: &'a str,
+    },
     ReadOnly,
-    #[error("has stopped; read its log")]
     Stopped,
-    #[error("does not follow the leader; check its network")]
     NotFollowing,
-    #[error("applies no entries; check its disk")]
     NotApplying,
-    #[error("has fallen behind the leader; if it stays behind, check its disk and its network")]
     Behind,
 }
 
 impl Problem<'_> {
+    /// Its reason, still without a subject, and the next step.
+    #[expect(clippy::too_many_lines, reason = "a table of texts")]
+    pub(crate) fn finding(self) -> Finding {
+        match self {
+            Self::NoShards => Finding::new("node has a shard", "start the nodes"),
+            Self::DirectoryFull => {
+                Finding::new("names are in use, so no queue or topic can be created", "delete some")
+            }
+            Self::TimesDiffer => {
+                Finding::new("nodes disagree on the time", "correct their system clocks, and run")
+                    .with_command(ACCEPT_TIME)
+            }
+            Self::Restored => Finding::new(
+                "cluster was restored from a backup and is held, so nothing expires, and no \
+                 push or schedule is sent",
+                "see what waits, and end the hold with",
+            )
+            .with_command("tercet cluster release"),
+            Self::Down { reason } => Finding::new(
+                format!("is down: {reason}"),
+                "start it again, check its network, or replace it",
+            ),
+            Self::DownWithoutMajority { reason } => {
+                Finding::new(format!("is down: {reason}"), "start it again, or check its network")
+            }
+            Self::OtherFormat(version) => Finding::new(
+                format!("has format version {version}, not {FORMAT_VERSION}"),
+                "run the same build on all nodes",
+            ),
+            Self::OtherCluster => Finding::new(
+                "belongs to another cluster, or to this one before a restore",
+                "stop that process, or correct the address",
+            ),
+            Self::DiskSlow => {
+                Finding::new("the disk is slow", "repair it, or raise --timer-scale on all nodes")
+            }
+            Self::DiskNearlyFull => Finding::new("the disk is nearly full", "free or add space"),
+            Self::DiskHanging => Finding::new("the disk hangs", "repair it, or replace the node"),
+            Self::LinkRelayed { peer } => Finding::new(
+                format!("reaches node {peer} only through another node"),
+                "check the network between them",
+            ),
+            Self::LinkBroken { peer } => {
+                Finding::new(format!("cannot reach node {peer}"), "check the network between them")
+            }
+            Self::ClockOffset { direction } => Finding::new(
+                format!("has a system clock that is far {direction} the cluster's time"),
+                "correct the clock, or if it is right, run",
+            )
+            .with_command(ACCEPT_TIME),
+            Self::SignaturesRefused => Finding::new(
+                "refuses all signed calls, because their time is far from its own",
+                "check the clocks of the nodes and of the clients",
+            ),
+            Self::DirectoryStale => Finding::new(
+                "reaches no leader of the directory, so it learns of no new queue and no \
+                 revoked key",
+                "start a majority of shard 0, which is the directory, or check the network",
+            ),
+            Self::QueueUnreachable => Finding::new(
+                "gets no answer from the queue cluster, so credits and webhooks can wait",
+                "check the queue nodes, and the network to them",
+            ),
+            Self::NoLeader { recover } => advise_recovery(
+                "no leader",
+                "unless one is elected within seconds, start a majority of its voters, or if \
+                 their disks are lost, run",
+                recover,
+            ),
+            Self::TwoLeaders { term, nodes } => Finding::new(
+                format!("two leaders in term {term}: nodes {nodes}"),
+                "stop one of them",
+            ),
+            Self::MajorityHanging => {
+                Finding::new("no majority can write to its disk", "repair the disks")
+            }
+            Self::NoMajority { recover } => advise_recovery(
+                "no majority answers the leader",
+                "start its voters, check the network, or if their disks are lost, run",
+                recover,
+            ),
+            Self::WritesStalled => Finding::new(
+                "writes wait, and none completes",
+                "check the disks and the network of its voters",
+            ),
+            Self::NoSpace => {
+                Finding::new("sends are refused because disks are nearly full", "free or add space")
+            }
+            Self::ExpirySuspended => Finding::new(
+                "no node has run for more than an hour, or the clocks are wrong, so old \
+                 messages do not expire and overdue schedules are stopped",
+                "if the clocks are right, and these messages may expire, run",
+            )
+            .with_command(ACCEPT_TIME),
+            Self::TimeAhead => {
+                Finding::new("its time is far ahead of the system clocks", "check them, and run")
+                    .with_command(ACCEPT_TIME)
+            }
+            Self::TimeSlowed => Finding::new(
+                "its time is far ahead of the system clocks, and runs a tenth slower until it \
+                 is right",
+                "check the clocks",
+            ),
+            Self::LimitReached { reason, advice } => {
+                Finding::new(format!("has reached a limit: {reason}"), advice)
+            }
+            Self::Unserved => Finding::new(
+                "no running node votes in both of its shards, so nobody serves it",
+                "finish its move with: redpacket-app set move",
+            ),
+            Self::NoReplica => Finding::new("has no replica", "read its log"),
+            Self::Halted { reason } => {
+                Finding::new(format!("has halted: {reason}"), "see docs/runbooks/halted-shard.md")
+            }
+            Self::Repairing { damage } => Finding::new(
+                format!("has damaged data: {damage}"),
+                "if this repeats, replace the disk",
+            ),
+            Self::SnapshotFailed { error } => {
+                Finding::without_advice(format!("cannot receive its copy of the shard: {error}"))
+            }
+            Self::ReadOnly => {
+                Finding::new("is read-only after a recovery", "run: redpacket-app unlock")
+            }
+            Self::Stopped => Finding::new("has stopped", "read its log"),
+            Self::NotFollowing => Finding::new("does not follow the leader", "check its network"),
+            Self::NotApplying => Finding::new("applies no entries", "check its disk"),
+            Self::Behind => Finding::new(
+                "has fallen behind the leader",
+                "if it stays behind, check its disk and its network",
+            ),
+        }
+    }
+
+    /// Whether its command is `tercet cluster accept-time`.
+    pub(crate) const fn advises_accept_time(self) -> bool {
+        matches!(
+            self,
+            Self::TimesDiffer | Self::ClockOffset { .. } | Self::ExpirySuspended | Self::TimeAhead
+        )
+    }
+
     /// Whether some shard cannot commit, or refuses sends.
     pub(crate) const fn is_outage(self) -> bool {
         matches!(
@@ -147,5 +242,13 @@ impl Problem<'_> {
                 | Self::NoSpace
                 | Self::Unserved
         )
+    }
+}
+
+/// `command` is known only if the lost nodes are. Otherwise the operator has to add the arguments.
+fn advise_recovery(reason: &str, advice: &str, command: Option<&str>) -> Finding {
+    match command {
+        Some(command) => Finding::new(reason, advice).with_command(command),
+        None => Finding::new(reason, format!("{advice}: tercet recover")),
     }
 }

@@ -3,17 +3,18 @@
 
 use tercet_proto::admin::v1::{AddressProbe, Problem};
 
+use crate::finding::Finding;
 use crate::health::{ExpiringCertificate, HealthReport};
 
 /// From this many days before its end, a certificate is a critical problem.
 const CRITICAL_CERTIFICATE_DAYS: u64 = 7;
-/// More queues or topics with one kind of problem become one entry, which names so many of them.
+/// If more queues or topics have one kind of problem, they become one entry, which names this many of them.
 const MAX_UNGROUPED: usize = 5;
 
 /// The severity if service or messages are lost, or will be soon.
 pub const CRITICAL: &str = "critical";
 const WARNING: &str = "warning";
-/// Somebody has chosen it, and may forget it.
+/// The severity of a state that an operator has chosen, and may forget.
 const INFO: &str = "info";
 
 /// A kind of problem.
@@ -39,7 +40,7 @@ pub enum ProblemKind {
     SubscriptionFailing,
     /// Half messages wait long for a commit or a rollback.
     UndecidedTransactions,
-    /// A failing message holds its message group back.
+    /// A failing message blocks its message group.
     BlockedGroup,
     /// Messages are ready, and nobody receives them.
     NoConsumer,
@@ -149,7 +150,7 @@ pub fn subject_of(problem: &Problem) -> &str {
     if problem.queue.is_empty() { &problem.topic } else { &problem.queue }
 }
 
-/// Makes one entry of many problems of one kind. The list must be sorted.
+/// Merges many problems of one kind into one entry. The list must be sorted.
 #[must_use]
 pub fn group(problems: &[Problem]) -> Vec<Problem> {
     let mut grouped = Vec::new();
@@ -178,7 +179,7 @@ fn summarize(first: &Problem, all: &[Problem]) -> Problem {
     }
 }
 
-/// A text as one word for a shell. Any sender chooses the name of a tenant, and an operator pastes it.
+/// Quotes a text as one word for a shell. Any sender chooses the name of a tenant, and an operator pastes it.
 #[must_use]
 pub fn quoted(text: &str) -> String {
     let is_plain =
@@ -189,8 +190,8 @@ pub fn quoted(text: &str) -> String {
 /// The problems of a cluster's nodes and shards.
 #[must_use]
 pub fn of_cluster(health: &HealthReport) -> Vec<Problem> {
-    let reasons = health.reasons.iter().map(|line| from_line(kind_of_reasons(health), line));
-    let warnings = health.warnings.iter().map(|line| from_line(ProblemKind::ClusterWarning, line));
+    let reasons = health.reasons.iter().map(|it| of_finding(kind_of_reasons(health), it));
+    let warnings = health.warnings.iter().map(|it| of_finding(ProblemKind::ClusterWarning, it));
     let addresses = health.failing_addresses.iter().map(of_address);
     reasons
         .chain(addresses)
@@ -202,7 +203,11 @@ pub fn of_cluster(health: &HealthReport) -> Vec<Problem> {
 /// What a caller learns in place of [`of_cluster`] if it may not read all names.
 #[must_use]
 pub fn of_cluster_without_reasons(health: &HealthReport) -> Option<Problem> {
-    (!health.is_healthy()).then(|| Problem {
+    if health.is_healthy() {
+        return None;
+    }
+
+    Some(Problem {
         reason: format!("the cluster is {}", health.summary()),
         advice: "Tell the operator of the cluster.".to_owned(),
         ..kind_of_reasons(health).problem()
@@ -213,24 +218,19 @@ const fn kind_of_reasons(health: &HealthReport) -> ProblemKind {
     if health.is_unavailable { ProblemKind::Unavailable } else { ProblemKind::Degraded }
 }
 
-/// A line of the health has the form "cause; next step". Some steps end with a complete command.
-fn from_line(kind: ProblemKind, line: &str) -> Problem {
-    let (reason, step) = line.rsplit_once("; ").unwrap_or((line, ""));
-    let is_complete = |command: &&str| {
-        command.starts_with("tercet cluster ") || command.starts_with("tercet recover --")
-    };
-    let command = step.rsplit_once(": ").map(|(_, command)| command).filter(is_complete);
-    let mut advice =
-        step.strip_suffix(command.unwrap_or_default()).unwrap_or(step).trim().to_owned();
+/// The advice of a problem is a sentence of its own, which ends with a colon if a command follows.
+fn of_finding(kind: ProblemKind, finding: &Finding) -> Problem {
+    let Finding { reason, mut advice, command } = finding.clone();
     if let Some(first) = advice.get_mut(..1) {
         first.make_ascii_uppercase();
-        advice.extend(command.is_none().then_some('.'));
+        advice.push(if command.is_empty() { '.' } else { ':' });
     }
-    let command = command.unwrap_or_default().to_owned();
-    Problem { reason: reason.to_owned(), advice, command, ..kind.problem() }
+
+    Problem { reason, advice, command, ..kind.problem() }
 }
 
-fn of_address(AddressProbe { address, has_worked, error }: &AddressProbe) -> Problem {
+fn of_address(probe: &AddressProbe) -> Problem {
+    let AddressProbe { address, has_worked, error } = probe;
     let details = format!("The last probe: {error}.");
     if *has_worked {
         return Problem {
@@ -260,6 +260,7 @@ fn of_certificate(certificate: &ExpiringCertificate) -> Problem {
         command: "tercet cert status".to_owned(),
         ..ProblemKind::Expiring.problem()
     };
+
     if *days_left < CRITICAL_CERTIFICATE_DAYS {
         CRITICAL.clone_into(&mut problem.severity);
     }
@@ -275,7 +276,8 @@ mod tests {
         let of_queue =
             |number| Problem { queue: format!("q{number}"), ..ProblemKind::NoConsumer.problem() };
         let mut problems: Vec<Problem> = (0..300).map(of_queue).collect();
-        problems.push(from_line(ProblemKind::ClusterWarning, "the disk fills up; add space"));
+        let warning = Finding::new("the disk fills up", "add space");
+        problems.push(of_finding(ProblemKind::ClusterWarning, &warning));
 
         sort(&mut problems);
         let reasons: Vec<String> = group(&problems).into_iter().map(|it| it.reason).collect();
@@ -286,19 +288,44 @@ mod tests {
     }
 
     #[test]
-    fn a_line_of_the_health_gets_its_own_command_only_if_that_is_complete() {
-        for (line, reason, advice, command) in [
-            ("node 2 is down: x; start it", "node 2 is down: x", "Start it.", ""),
-            ("a; b; run: tercet cluster release", "a; b", "Run:", "tercet cluster release"),
-            ("a; run: tercet recover --lost 2", "a", "Run:", "tercet recover --lost 2"),
-            ("a; run: tercet recover", "a", "Run: tercet recover.", ""),
-            ("no step", "no step", "", ""),
+    fn a_finding_is_one_line_and_the_fields_of_a_problem() {
+        let release = Finding::new("a; b", "run").with_command("tercet cluster release");
+        for (finding, line, fields) in [
+            (
+                Finding::new("down: x", "start it"),
+                "down: x; start it",
+                ["down: x", "Start it.", ""],
+            ),
+            (
+                release,
+                "a; b; run: tercet cluster release",
+                ["a; b", "Run:", "tercet cluster release"],
+            ),
+            (Finding::without_advice("a; b"), "a; b", ["a; b", "", ""]),
         ] {
-            let problem = from_line(ProblemKind::Degraded, line);
-            assert_eq!(
-                [problem.reason, problem.advice, problem.command],
-                [reason, advice, command]
-            );
+            let problem = of_finding(ProblemKind::Degraded, &finding);
+            assert_eq!(finding.to_string(), line);
+            assert_eq!([problem.reason, problem.advice, problem.command], fields);
+        }
+    }
+
+    #[test]
+    fn a_caller_who_may_not_read_the_reasons_learns_the_verdict() {
+        let mut health = HealthReport::default();
+        assert_eq!(of_cluster_without_reasons(&health), None);
+
+        health.reasons.push(Finding::new("node 2 is down", "start it"));
+        for (is_unavailable, kind, reason) in [
+            (false, ProblemKind::Degraded, "the cluster is degraded"),
+            (true, ProblemKind::Unavailable, "the cluster is unavailable"),
+        ] {
+            health.is_unavailable = is_unavailable;
+            let expected = Problem {
+                reason: reason.to_owned(),
+                advice: "Tell the operator of the cluster.".to_owned(),
+                ..kind.problem()
+            };
+            assert_eq!(of_cluster_without_reasons(&health), Some(expected));
         }
     }
 }

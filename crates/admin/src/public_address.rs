@@ -14,11 +14,16 @@ pub(crate) fn failing<'a>(nodes: impl Iterator<Item = &'a StatusReply>) -> Vec<A
         by_address.entry(&probe.address).or_default().push(probe);
     }
 
-    let failing =
-        by_address.into_values().filter(|probes| probes.iter().all(|it| !it.error.is_empty()));
+    let mut failing = Vec::new();
+    for probes in by_address.into_values() {
+        let fails_everywhere = probes.iter().all(|probe| !probe.error.is_empty());
+        if fails_everywhere
+            && let Some(probe) = probes.into_iter().max_by_key(|probe| probe.has_worked)
+        {
+            failing.push(probe.clone());
+        }
+    }
     failing
-        .filter_map(|probes| probes.into_iter().max_by_key(|it| it.has_worked).cloned())
-        .collect()
 }
 
 #[cfg(test)]

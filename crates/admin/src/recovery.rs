@@ -30,29 +30,36 @@ pub struct Survivor {
 /// of all other nodes of one kind of server.
 #[must_use]
 pub fn find_losses(statuses: &[&StatusReply], lost: &BTreeSet<String>) -> Vec<ShardLoss> {
-    let loss_of = |shard: u32| {
-        let replicas = statuses.iter().flat_map(|status| {
-            let replicas = status.shards.iter().filter(move |replica| replica.shard == shard);
-            replicas.map(|replica| (&status.node, replica))
-        });
-        let usable = replicas
-            .filter(|(_, it)| it.last_index > 0 && it.role() != Role::Stopped && !it.damaged);
-        let best = usable.max_by_key(|(_, it)| (it.last_term, it.last_index, it.applied_index));
-        // The best replica may have missed the removal of a voter, which has deleted its replica since.
-        let without_replica = statuses.iter().filter(|status| !has_replica(status, shard));
-        let gone: BTreeSet<&String> =
-            without_replica.map(|status| &status.node).chain(lost).collect();
-        if best.is_some_and(|(_, replica)| keeps_majority(replica, &gone)) {
-            return None;
-        }
-        let survivor = best.map(|(node, replica)| Survivor {
-            node: node.clone(),
-            last_index: replica.last_index,
-            time_ms: replica.time_ms,
-        });
-        Some(ShardLoss { shard, survivor })
-    };
-    known_shards(statuses.iter().copied()).into_iter().filter_map(loss_of).collect()
+    let shards = known_shards(statuses.iter().copied());
+    shards.into_iter().filter_map(|shard| find_loss(shard, statuses, lost)).collect()
+}
+
+/// Returns `None` if the shard still has a majority.
+fn find_loss(shard: u32, statuses: &[&StatusReply], lost: &BTreeSet<String>) -> Option<ShardLoss> {
+    let replicas = statuses.iter().flat_map(|status| {
+        let replicas = status.shards.iter().filter(move |replica| replica.shard == shard);
+        replicas.map(|replica| (&status.node, replica))
+    });
+    let best = replicas
+        .filter(|(_, replica)| is_usable(replica))
+        .max_by_key(|(_, replica)| (replica.last_term, replica.last_index, replica.applied_index));
+    let Some((node, replica)) = best else { return Some(ShardLoss { shard, survivor: None }) };
+
+    // The best replica may have missed the removal of a voter, which has deleted its replica since.
+    let without_replica = statuses.iter().filter(|status| !has_replica(status, shard));
+    let gone: BTreeSet<&String> = without_replica.map(|status| &status.node).chain(lost).collect();
+    if keeps_majority(replica, &gone) {
+        return None;
+    }
+
+    let survivor =
+        Survivor { node: node.clone(), last_index: replica.last_index, time_ms: replica.time_ms };
+    Some(ShardLoss { shard, survivor: Some(survivor) })
+}
+
+/// Whether a shard could continue from this replica.
+fn is_usable(replica: &ShardStatus) -> bool {
+    replica.last_index > 0 && replica.role() != Role::Stopped && !replica.damaged
 }
 
 /// The shards that have no majority while some nodes are down.
@@ -67,7 +74,7 @@ pub struct MissingMajority {
 impl MissingMajority {
     /// Looks at all nodes of one kind of server. Returns `None` if no shard needs the nodes that are down.
     #[must_use]
-    pub fn find(nodes: &[NodeState]) -> Option<Self> {
+    pub fn find<E>(nodes: &[NodeState<E>]) -> Option<Self> {
         let statuses: Vec<_> =
             nodes.iter().filter_map(|(_, status)| status.as_ref().ok()).collect();
         let down = nodes.iter().filter(|(_, status)| status.is_err());
@@ -75,16 +82,24 @@ impl MissingMajority {
         if down.is_empty() {
             return None;
         }
-        // A replica that was away may also count on a node that has left the cluster since.
-        let members = statuses.iter().flat_map(|it| &it.shards).flat_map(|it| &it.members);
+
+        // A replica that was down may still list a member that has left the cluster since.
+        let members =
+            statuses.iter().flat_map(|status| &status.shards).flat_map(|replica| &replica.members);
         let unknown = members.filter(|member| nodes.iter().all(|(node, _)| *node != member.node));
         let absent = unknown.map(|member| &member.node).chain(&down).cloned().collect();
+
         let mut losses = find_losses(&statuses, &absent);
         // If all its replicas are empty or stopped, a shard is new, or has another problem.
         losses.retain(|loss| {
-            loss.survivor.is_some() || !statuses.iter().any(|it| has_replica(it, loss.shard))
+            loss.survivor.is_some()
+                || !statuses.iter().any(|status| has_replica(status, loss.shard))
         });
-        (!losses.is_empty()).then(|| Self {
+        if losses.is_empty() {
+            return None;
+        }
+
+        Some(Self {
             shards: losses.iter().map(|loss| loss.shard).collect(),
             command: format!("tercet recover --lost {} --dry-run", down.join(",")),
         })
@@ -97,7 +112,8 @@ fn has_replica(status: &StatusReply, shard: u32) -> bool {
 
 fn keeps_majority(replica: &ShardStatus, gone: &BTreeSet<&String>) -> bool {
     let voters = replica.members.iter().filter(|member| member.is_voter);
-    voters.clone().filter(|voter| !gone.contains(&voter.node)).count() > voters.count() / 2
+    let remaining = voters.clone().filter(|voter| !gone.contains(&voter.node)).count();
+    remaining > voters.count() / 2
 }
 
 #[cfg(test)]

@@ -20,7 +20,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status, Streaming};
 
-use crate::health;
 use tercet_proto::admin::v1::admin_client::AdminClient;
 use tercet_proto::admin::v1::backups_client::BackupsClient;
 use tercet_proto::admin::v1::{
@@ -28,6 +27,8 @@ use tercet_proto::admin::v1::{
     StatusRequest,
 };
 use tercet_proto::credentials::Authorized;
+
+use crate::health;
 
 /// How long writes may stay paused in the first attempt, the second, and so on. The time grows, so
 /// that slow members can reach the index.
@@ -46,7 +47,46 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 pub type Nodes = BTreeMap<String, Authorized>;
 
 /// The status of each node, or the error.
-type NodeStates = BTreeMap<String, Result<StatusReply, String>>;
+type NodeStates = BTreeMap<String, Result<StatusReply, NodeError>>;
+
+/// Why no replicas can be compared.
+#[derive(Debug, thiserror::Error)]
+pub enum CompareError {
+    /// The list of nodes is empty.
+    #[error("no nodes given")]
+    NoNodes,
+    /// No node responds.
+    #[error("node {node}: {cause}")]
+    Unreachable {
+        /// The first node.
+        node: String,
+        /// Why its status cannot be read.
+        cause: NodeError,
+    },
+    /// A leader refuses the credentials.
+    #[error("{}", .0.message())]
+    Denied(Status),
+}
+
+/// Why a node does not deliver its status, or the hash of a replica.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum NodeError {
+    /// A call has failed.
+    #[error("{}", .0.message())]
+    Call(#[from] Status),
+    /// The call for its status has timed out.
+    #[error("no response within {} s", STATUS_TIMEOUT.as_secs())]
+    StatusTimeout,
+    /// The replica was still behind when the pause of the writes ended.
+    #[error("did not reach the index in time")]
+    IndexTimeout,
+    /// The replica has taken no snapshot, or one at another index.
+    #[error("did not confirm the index")]
+    WrongIndex,
+    /// The replica has taken its snapshot, but has not sent a hash.
+    #[error("the stream ended without a hash")]
+    NoHash,
+}
 
 /// The hash of one replica, or the reason why there is none.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,13 +127,16 @@ impl ShardHashes {
     /// Why a replica was not compared, or `None` if all were.
     #[must_use]
     pub fn missing(&self) -> Option<String> {
-        let missing = self.replicas.iter().find_map(|(node, outcome)| match outcome {
+        if self.replicas.is_empty() {
+            return Some("its members are unknown".to_owned());
+        }
+
+        self.replicas.iter().find_map(|(node, outcome)| match outcome {
             ReplicaHash::Hash(_) => None,
             ReplicaHash::NotCompared(reason) | ReplicaHash::Unreachable(reason) => {
                 Some(format!("node {node}: {reason}"))
             }
-        });
-        missing.or_else(|| self.replicas.is_empty().then(|| "its members are unknown".to_owned()))
+        })
     }
 
     /// Whether every replica on a responding node was compared.
@@ -102,6 +145,12 @@ impl ShardHashes {
         self.hashes().next().is_some()
             && !self.replicas.values().any(|outcome| matches!(outcome, ReplicaHash::NotCompared(_)))
     }
+
+    /// Whether another attempt is pointless. A shard with a mismatch is not compared again: a later attempt
+    /// might not reach the diverged replica, and would then hide the mismatch.
+    fn is_final(&self) -> bool {
+        self.is_complete() || self.difference().is_some()
+    }
 }
 
 /// Compares the replicas of all shards on these nodes, and gives up after the time `within`. Fails
@@ -109,23 +158,20 @@ impl ShardHashes {
 pub async fn compare(
     nodes: &Nodes,
     within: Duration,
-) -> Result<BTreeMap<u32, ShardHashes>, String> {
+) -> Result<BTreeMap<u32, ShardHashes>, CompareError> {
     let until = Instant::now() + within;
-    // A shard with a mismatch is not compared again. A later attempt might not reach the diverged
-    // replica, and would then hide the mismatch.
-    let is_done = |result: &ShardHashes| result.is_complete() || result.difference().is_some();
     let mut results: BTreeMap<u32, ShardHashes> = BTreeMap::new();
+
     for pause_timeout in WRITE_PAUSE_TIMEOUTS {
         let states = read_states(nodes).await;
         for shard in shards(&states)? {
-            if !results.get(&shard).is_some_and(is_done) {
-                results.insert(
-                    shard,
-                    compare_shard(nodes, &states, shard, (pause_timeout, until)).await?,
-                );
+            if !results.get(&shard).is_some_and(ShardHashes::is_final) {
+                let hashes = compare_shard(nodes, &states, shard, pause_timeout, until).await?;
+                results.insert(shard, hashes);
             }
         }
-        if results.values().all(is_done) || Instant::now() + RETRY_INTERVAL > until {
+
+        if results.values().all(ShardHashes::is_final) || Instant::now() + RETRY_INTERVAL > until {
             break;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -153,34 +199,28 @@ where
 /// The status of all nodes. This also connects to them, so that no write pause waits for a
 /// connection.
 async fn read_states(nodes: &Nodes) -> NodeStates {
-    let timed_out = || Err(format!("no response within {} s", STATUS_TIMEOUT.as_secs()));
     for_each_node(nodes.clone(), |node| async move {
         let request = async { AdminClient::new(node).status(StatusRequest {}).await };
-        let outcome = timeout(STATUS_TIMEOUT, request).await;
-        outcome.map_or_else(
-            |_| timed_out(),
-            |outcome| {
-                outcome.map(tonic::Response::into_inner).map_err(|status| message_of(&status))
-            },
-        )
+        match timeout(STATUS_TIMEOUT, request).await {
+            Ok(reply) => Ok(reply?.into_inner()),
+            Err(_elapsed) => Err(NodeError::StatusTimeout),
+        }
     })
     .await
 }
 
-fn message_of(status: &Status) -> String {
-    status.message().to_owned()
-}
-
 /// The shards of all nodes. Errors: no node responds.
-fn shards(states: &NodeStates) -> Result<BTreeSet<u32>, String> {
-    let responding = || states.values().filter_map(|state| state.as_ref().ok());
-    if responding().next().is_none() {
-        let reason = states
-            .iter()
-            .find_map(|(node, state)| Some(format!("node {node}: {}", state.as_ref().err()?)));
-        return Err(reason.unwrap_or_else(|| "no nodes given".to_owned()));
+fn shards(states: &NodeStates) -> Result<BTreeSet<u32>, CompareError> {
+    if states.values().any(Result::is_ok) {
+        return Ok(health::known_shards(states.values().flatten()));
     }
-    Ok(health::known_shards(responding()))
+
+    match states.first_key_value() {
+        Some((node, Err(cause))) => {
+            Err(CompareError::Unreachable { node: node.clone(), cause: cause.clone() })
+        }
+        _ => Err(CompareError::NoNodes),
+    }
 }
 
 /// The replicas of a shard.
@@ -197,12 +237,15 @@ async fn compare_shard(
     nodes: &Nodes,
     states: &NodeStates,
     shard: u32,
-    (pause_timeout, until): (Duration, Instant),
-) -> Result<ShardHashes, String> {
+    pause_timeout: Duration,
+    until: Instant,
+) -> Result<ShardHashes, CompareError> {
     let leader = health::leader(replicas(states, shard));
     // Without a leader, any replica has the list of members.
     let replica_with_members = leader.or_else(|| replicas(states, shard).next());
-    let (mut result, mut responding) = (ShardHashes::default(), Nodes::new());
+
+    let mut result = ShardHashes::default();
+    let mut responding = Nodes::new();
     for member in replica_with_members.iter().flat_map(|(_, replica)| &replica.members) {
         let name = member.node.clone();
         let reason = match (nodes.get(&name), states.get(&name)) {
@@ -210,45 +253,38 @@ async fn compare_shard(
                 responding.insert(name, node.clone());
                 continue;
             }
-            (_, Some(Err(reason))) => reason.clone(),
+            (_, Some(Err(error))) => error.to_string(),
             _ => "not among the given nodes".to_owned(),
         };
         result.replicas.insert(name, ReplicaHash::Unreachable(reason));
     }
+
     let responding_names: Vec<String> = responding.keys().cloned().collect();
-    let reason = match leader.and_then(|(node, _)| nodes.get(node)) {
-        None => "the shard has no leader".to_owned(),
-        Some(leader) => {
-            match timeout_at(
-                until,
-                collect_hashes(
-                    BackupsClient::new(leader.clone()),
-                    responding,
-                    shard,
-                    pause_timeout,
-                ),
-            )
-            .await
-            {
-                Ok(Ok((index, replicas))) => {
-                    result.index = index;
-                    result.replicas.extend(replicas);
-                    return Ok(result);
-                }
-                Ok(Err(status))
-                    if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) =>
-                {
-                    return Err(message_of(&status));
-                }
-                Ok(Err(status)) => message_of(&status),
-                Err(_) => "no hash in time".to_owned(),
+    let failure = if let Some(leader) = leader.and_then(|(node, _)| nodes.get(node)) {
+        let collect =
+            collect_hashes(BackupsClient::new(leader.clone()), responding, shard, pause_timeout);
+        match timeout_at(until, collect).await {
+            Ok(Ok(hashes)) => {
+                result.index = hashes.index;
+                result.replicas.extend(hashes.replicas);
+                return Ok(result);
             }
+            Ok(Err(status)) if is_denied(&status) => return Err(CompareError::Denied(status)),
+            Ok(Err(status)) => status.message().to_owned(),
+            Err(_elapsed) => "no hash in time".to_owned(),
         }
+    } else {
+        "the shard has no leader".to_owned()
     };
-    result.replicas.extend(
-        responding_names.into_iter().map(|name| (name, ReplicaHash::NotCompared(reason.clone()))),
-    );
+
+    for name in responding_names {
+        result.replicas.insert(name, ReplicaHash::NotCompared(failure.clone()));
+    }
     Ok(result)
+}
+
+fn is_denied(status: &Status) -> bool {
+    matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated)
 }
 
 /// Pauses writes, has each member take a snapshot, and resumes writes. Returns the log index of the
@@ -258,28 +294,33 @@ async fn collect_hashes(
     members: Nodes,
     shard: u32,
     pause_timeout: Duration,
-) -> Result<(u64, BTreeMap<String, ReplicaHash>), Status> {
+) -> Result<ShardHashes, Status> {
     let timeout_ms = u64::try_from(pause_timeout.as_millis()).unwrap_or(u64::MAX);
-    let index =
-        leader.pause_writes(PauseWritesRequest { shard, timeout_ms }).await?.into_inner().index;
+    let paused = leader.pause_writes(PauseWritesRequest { shard, timeout_ms }).await?;
+    let index = paused.into_inner().index;
+
     let streams = for_each_node(members, |member| async move {
-        let stream =
-            timeout(pause_timeout, start_hash(BackupsClient::new(member), shard, index)).await;
-        stream.unwrap_or_else(|_| Err("did not reach the index in time".to_owned()))
-    });
-    let streams = streams.await;
+        let start = start_hash(BackupsClient::new(member), shard, index);
+        timeout(pause_timeout, start).await.unwrap_or(Err(NodeError::IndexTimeout))
+    })
+    .await;
+
     // Writes are resumed even if members have failed. The reply is ignored: a member that returns a
     // hash has confirmed the index, so its hash is valid even if the pause timed out.
     let _ = leader.resume_writes(ResumeWritesRequest { shard }).await;
-    let result = for_each_node(streams, |parts| async move {
-        match parts {
-            Ok(parts) => {
-                receive_hash(parts).await.map_or_else(ReplicaHash::NotCompared, ReplicaHash::Hash)
-            }
-            Err(reason) => ReplicaHash::NotCompared(reason),
+
+    let replicas = for_each_node(streams, |parts| async move {
+        let hash = match parts {
+            Ok(parts) => receive_hash(parts).await,
+            Err(error) => Err(error),
+        };
+        match hash {
+            Ok(hash) => ReplicaHash::Hash(hash),
+            Err(error) => ReplicaHash::NotCompared(error.to_string()),
         }
-    });
-    Ok((index, result.await))
+    })
+    .await;
+    Ok(ShardHashes { index, replicas })
 }
 
 /// Starts hashing at a member. Returns once the member has confirmed the index.
@@ -287,25 +328,24 @@ async fn start_hash(
     mut member: BackupsClient<Authorized>,
     shard: u32,
     index: u64,
-) -> Result<Streaming<BackupPart>, String> {
+) -> Result<Streaming<BackupPart>, NodeError> {
     let request = BackupRequest { shard, index, hash_only: true, ..BackupRequest::default() };
-    let mut parts =
-        member.backup(request).await.map_err(|status| message_of(&status))?.into_inner();
-    let first = parts.message().await.map_err(|status| message_of(&status))?;
-    first
-        .filter(|first| first.index == index)
-        .map(|_| parts)
-        .ok_or_else(|| "did not confirm the index".to_owned())
+    let mut parts = member.backup(request).await?.into_inner();
+
+    match parts.message().await? {
+        Some(first) if first.index == index => Ok(parts),
+        _ => Err(NodeError::WrongIndex),
+    }
 }
 
 /// Waits for the hash.
-async fn receive_hash(mut parts: Streaming<BackupPart>) -> Result<Bytes, String> {
-    while let Some(part) = parts.message().await.map_err(|status| message_of(&status))? {
+async fn receive_hash(mut parts: Streaming<BackupPart>) -> Result<Bytes, NodeError> {
+    while let Some(part) = parts.message().await? {
         if !part.hash.is_empty() {
             return Ok(part.hash);
         }
     }
-    Err("the stream ended without a hash".to_owned())
+    Err(NodeError::NoHash)
 }
 
 #[cfg(test)]
@@ -341,7 +381,7 @@ mod tests {
 
     #[test]
     fn shards_come_from_the_responding_nodes() {
-        let down = |reason: &str| Err(reason.to_owned());
+        let down = |reason: &str| Err(NodeError::Call(Status::unavailable(reason)));
         let status = |shards: &[u32]| {
             let shard = |shard: &u32| ShardStatus { shard: *shard, ..ShardStatus::default() };
             Ok(StatusReply {
@@ -350,14 +390,15 @@ mod tests {
                 ..StatusReply::default()
             })
         };
-        let states = |states: Vec<Result<StatusReply, String>>| -> NodeStates {
-            (1..).map(|node: u32| node.to_string()).zip(states).collect()
+        let shards_of = |states: Vec<Result<StatusReply, NodeError>>| {
+            let states = (1..).map(|node: u32| node.to_string()).zip(states).collect();
+            shards(&states).map_err(|error| error.to_string())
         };
         assert_eq!(
-            shards(&states(vec![status(&[0, 2]), down("gone"), status(&[1])])),
+            shards_of(vec![status(&[0, 2]), down("gone"), status(&[1])]),
             Ok([0, 1, 2, 7].into())
         );
-        assert_eq!(shards(&states(vec![down("gone")])), Err("node 1: gone".to_owned()));
-        assert!(shards(&states(Vec::new())).is_err());
+        assert_eq!(shards_of(vec![down("gone")]), Err("node 1: gone".to_owned()));
+        assert!(shards_of(Vec::new()).is_err());
     }
 }

@@ -15,8 +15,32 @@ const CREDENTIAL_SOURCES: [&str; 5] = [
     "AWS_SKIP_SIGNATURE",
 ];
 
-/// The settings of this process. Errors never show a value, which may be a secret.
-pub(crate) fn settings_from_env() -> Result<AmazonS3Builder, String> {
+/// Why the `AWS_` variables cannot be used. It never shows a value, which may be a secret.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BucketSettingError {
+    /// A value does not fit into a URL or a header.
+    #[error("{name} is invalid: expected {expected}")]
+    Invalid {
+        /// The variable.
+        name: String,
+        /// What its value should be.
+        expected: &'static str,
+    },
+    /// The endpoint has no TLS, and that is not allowed.
+    #[error("AWS_ENDPOINT_URL has no TLS; use https, or set AWS_ALLOW_HTTP=true")]
+    PlainEndpoint,
+    /// No variable has credentials, and the metadata service of EC2 may not be asked.
+    #[error(
+        "there are no credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or unset {NO_METADATA}"
+    )]
+    NoCredentials,
+    /// A proxy is set in the variable of `object_store`, which our HTTP client does not read.
+    #[error("AWS_PROXY_URL is not supported; set HTTPS_PROXY instead")]
+    ProxyUrl,
+}
+
+/// The settings of this process.
+pub(crate) fn settings_from_env() -> Result<AmazonS3Builder, BucketSettingError> {
     let variables = std::env::vars_os();
     settings(
         variables.filter_map(|(name, value)| {
@@ -26,52 +50,64 @@ pub(crate) fn settings_from_env() -> Result<AmazonS3Builder, String> {
 }
 
 /// An empty variable counts as not set.
-fn settings(variables: impl Iterator<Item = (String, String)>) -> Result<AmazonS3Builder, String> {
+fn settings(
+    variables: impl Iterator<Item = (String, String)>,
+) -> Result<AmazonS3Builder, BucketSettingError> {
     let mut builder = AmazonS3Builder::new();
     let mut may_ask_instance = true;
     let mut has_credentials = false;
     let mut has_plain_endpoint = false;
     let mut allows_http = false;
-    for (name, value) in
-        variables.filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty())
-    {
-        may_ask_instance &= name != NO_METADATA || !value.eq_ignore_ascii_case("true");
-        has_credentials |= CREDENTIAL_SOURCES.contains(&name.as_str());
-        has_plain_endpoint |= ENDPOINTS.contains(&name.as_str()) && value.starts_with("http:");
-        allows_http |= name == "AWS_ALLOW_HTTP" && value.eq_ignore_ascii_case("true");
+
+    for (name, value) in variables {
+        if !name.starts_with("AWS_") || value.is_empty() {
+            continue;
+        }
+
+        let is_true = value.eq_ignore_ascii_case("true");
+        match name.as_str() {
+            NO_METADATA if is_true => may_ask_instance = false,
+            "AWS_ALLOW_HTTP" if is_true => allows_http = true,
+            name if CREDENTIAL_SOURCES.contains(&name) => has_credentials = true,
+            name if ENDPOINTS.contains(&name) && value.starts_with("http:") => {
+                has_plain_endpoint = true;
+            }
+            _ => {}
+        }
+
         let Ok(key) = name.to_ascii_lowercase().parse() else { continue };
         if let Some(expected) = problem(&name, &value) {
-            return Err(format!("{name} is invalid: expected {expected}"));
+            return Err(BucketSettingError::Invalid { name, expected });
         }
         builder = builder.with_config(key, value);
     }
-    if has_plain_endpoint && !allows_http {
-        return Err("AWS_ENDPOINT_URL has no TLS; use https, or set AWS_ALLOW_HTTP=true".to_owned());
-    }
 
-    // `object_store` does not know this variable, and would call the metadata service.
+    if has_plain_endpoint && !allows_http {
+        return Err(BucketSettingError::PlainEndpoint);
+    }
+    // `object_store` does not know `NO_METADATA`, and would call the metadata service.
     if !has_credentials && !may_ask_instance {
-        return Err(format!(
-            "there are no credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or unset {NO_METADATA}"
-        ));
+        return Err(BucketSettingError::NoCredentials);
     }
     Ok(builder)
 }
 
 /// What the variable should be, if it is not.
 fn problem(name: &str, value: &str) -> Option<&'static str> {
-    if name.contains("ENDPOINT") || name.ends_with("_FULL_URI") {
-        (!is_url(value)).then_some("a URL such as https://HOST or http://HOST:PORT")
+    let (is_valid, expected) = if name.contains("ENDPOINT") || name.ends_with("_FULL_URI") {
+        (is_url(value), "a URL such as https://HOST or http://HOST:PORT")
     } else if name.ends_with("_REGION") {
         let is_name =
             value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-        (!is_name).then_some("a name such as eu-central-1")
+        (is_name, "a name such as eu-central-1")
     } else if name.ends_with("_ACCESS_KEY_ID") || name.ends_with("_TOKEN") {
         let is_word = value.bytes().all(|byte| byte.is_ascii_graphic());
-        (!is_word).then_some("ASCII without spaces or line breaks")
+        (is_word, "ASCII without spaces or line breaks")
     } else {
-        None
-    }
+        return None;
+    };
+
+    if is_valid { None } else { Some(expected) }
 }
 
 fn is_url(text: &str) -> bool {
@@ -105,6 +141,7 @@ mod tests {
             (NO_METADATA, "true", false),
         ] {
             let error = settings(std::iter::once((name.to_owned(), value.to_owned()))).err();
+            let error = error.map(|error| error.to_string());
             assert_eq!(error.is_none(), is_valid, "{name}={value}");
             assert!(error.is_none_or(|text| text.contains(name) && !text.contains(value)));
         }

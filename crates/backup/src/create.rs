@@ -18,16 +18,16 @@ use crate::limits::{
 };
 use crate::manifest::{BackupFile, BackupShard, Chunk, Header, encode, manifest_path, shard_name};
 use crate::reader::{Backup, missing_shards};
-use crate::snapshot::{self, Previous, ShardCopy, Snapshot};
+use crate::snapshot::{self, Previous, ShardCopy, ShardKey, Snapshot};
 use crate::survey::{Cluster, call_error};
 use crate::target::Target;
 
 /// How a backup is taken.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CreateOptions {
-    /// Stores all chunks anew, and leaves out a server that only the previous backup covers.
+    /// Stores all chunks anew, and omits a server that only the previous backup covers.
     pub is_full: bool,
-    /// Writes to a target whose newest backup is that of another cluster, unless this one is held.
+    /// Writes to a target whose newest backup is that of another cluster, unless this one is suspended.
     pub takes_over: bool,
 }
 
@@ -40,13 +40,16 @@ pub struct Created {
     pub pause: Duration,
     /// Why it lacks each of the shards in its header.
     pub reasons: Vec<String>,
-    /// Whether older backups may expire for it: it has a copy of each shard, and the cluster is not held.
+    /// Whether older backups may expire for it: it has a copy of each shard, and the cluster is not suspended.
     pub allows_expiry: bool,
     /// Whether it has a copy of each shard, if only an earlier one.
     pub is_restorable: bool,
 }
 
 /// Takes a backup of `cluster`.
+///
+/// Errors: `Target` if the target fails; `Cluster` or `Source` if the nodes do; `OtherCluster`, `Suspended` or
+/// `UnknownOwner` if the target may be another cluster's; `Overtaken`; `Invalid` for a wrong key or address.
 pub async fn create(
     cluster: &Cluster,
     target: &Target,
@@ -55,7 +58,7 @@ pub async fn create(
 ) -> Result<Created, BackupError> {
     let mut result = attempt(cluster, target, keys, options, options.is_full).await;
 
-    // The next survey passes over that source.
+    // The next survey avoids that source.
     for _ in 1..SOURCE_ATTEMPTS {
         if let Err(BackupError::Source(reason)) = &result {
             tracing::warn!(reason, "a copy has failed; the backup begins again");
@@ -63,7 +66,7 @@ pub async fn create(
         }
     }
 
-    // A schedule overtakes a full backup, but reuses no old chunk either, so its work is not repeated.
+    // A scheduled backup may overtake a full one. It reuses no old chunk either, so the retry can reuse its chunks.
     for _ in 1..FULL_BACKUP_ATTEMPTS {
         if options.is_full && matches!(result, Err(BackupError::Overtaken(_))) {
             result = attempt(cluster, target, keys, options, false).await;
@@ -80,58 +83,77 @@ async fn attempt(
     distrusts_chunks: bool,
 ) -> Result<Created, BackupError> {
     let survey = cluster.survey().await?;
-    let is_held = survey.is_held();
+    let awaits_operator = survey.awaits_operator();
     let key = survey.common_key(keys)?;
-    options.takes_over &= !is_held;
+
+    // A suspended cluster may be a rehearsal of a restore, which must leave the real cluster's target alone.
+    if awaits_operator {
+        options.takes_over = false;
+    }
     let mut writer = match Writer::begin(target, keys, key, survey.cluster_id(), options).await {
         Err(BackupError::OtherCluster(target) | BackupError::UnknownOwner { target, .. })
-            if is_held =>
+            if awaits_operator =>
         {
-            return Err(BackupError::Held(target));
+            return Err(BackupError::Suspended(target));
         }
         writer => writer?,
     };
     if distrusts_chunks {
         writer.distrust_earlier_chunks().await?;
     }
+
     let levels = survey.feature_levels();
     let Snapshot { copies, lacking, time_ms, pause } =
         snapshot::begin(cluster, survey, &writer.previous()).await?;
-    let mut shards = Vec::new();
-    let store_all = async {
-        for ShardCopy { key: (kind, shard), node, parts } in copies {
-            let files = match writer.store(kind, shard, parts).await {
-                Err(BackupError::Cluster(reason)) => return Err(BackupError::Source(reason)),
-                files => files?,
-            };
-            shards.push(BackupShard {
-                kind,
-                shard,
-                feature_level: levels.get(&kind).copied().unwrap_or_default(),
-                time_ms,
-                is_behind: false,
-                node,
-                highest_shard: None,
-                files,
-            });
-        }
-        Ok(())
-    };
-    timeout(MAX_BACKUP_TIME, store_all).await.unwrap_or_else(|_| {
+
+    let stored = timeout(MAX_BACKUP_TIME, writer.store_copies(copies, &levels, time_ms)).await;
+    let Ok(stored) = stored else {
         let reason =
             format!("the backup took more than {} hours", MAX_BACKUP_TIME.as_secs() / 3600);
-        Err(BackupError::Target { target: target.to_string(), reason })
-    })?;
+        return Err(BackupError::Target { target: target.to_string(), reason });
+    };
+    let mut shards = stored?;
+
     let header = writer.finish(&mut shards, lacking.keys().copied(), time_ms).await?;
     let is_restorable = missing_shards(&header, &shards).is_empty();
-    let allows_expiry = !is_held && is_restorable;
     Ok(Created {
         header,
         pause,
         reasons: lacking.into_values().collect(),
-        allows_expiry,
+        allows_expiry: is_restorable && !awaits_operator,
         is_restorable,
     })
+}
+
+/// The shards of the target's `newest` backup. There are none if a new backup cannot build on it.
+///
+/// Errors: `Target`, and unless `takes_over` is set, `OtherCluster` and `UnknownOwner`.
+async fn read_parent(
+    target: &Target,
+    newest: u64,
+    keys: &BackupKeys,
+    cluster: &str,
+    takes_over: bool,
+) -> Result<Vec<BackupShard>, BackupError> {
+    match target.header(newest).await {
+        Ok(header) if header.cluster == cluster => {}
+        Err(error @ BackupError::Target { .. }) => return Err(error),
+        _ if takes_over => return Ok(Vec::new()),
+        Ok(_) => return Err(BackupError::OtherCluster(target.to_string())),
+        Err(error) => {
+            let reason = error.to_string();
+            return Err(BackupError::UnknownOwner { target: target.to_string(), reason });
+        }
+    }
+
+    match Backup::read(target, newest, keys).await {
+        Ok(backup) => Ok(backup.shards),
+        Err(error @ BackupError::Target { .. }) => Err(error),
+        Err(error) => {
+            tracing::warn!(%error, "the previous backup cannot be read, so this one is full");
+            Ok(Vec::new())
+        }
+    }
 }
 
 /// A backup that is being written. It does not exist until it is finished.
@@ -157,6 +179,7 @@ struct ReceivedChunk {
 }
 
 impl<'a> Writer<'a> {
+    /// Begins the next backup of `cluster` in `target`. `key` is the one of `keys` that encrypts it.
     pub(crate) async fn begin(
         target: &'a Target,
         keys: &BackupKeys,
@@ -165,31 +188,18 @@ impl<'a> Writer<'a> {
         options: CreateOptions,
     ) -> Result<Self, BackupError> {
         let newest = target.numbers().await?.last().copied();
-        let mut parent = Vec::new();
-        if let Some(newest) = newest {
-            match target.header(newest).await {
-                Ok(header) if header.cluster == cluster => {
-                    match Backup::read(target, newest, keys).await {
-                        Ok(backup) => parent = backup.shards,
-                        Err(error @ BackupError::Target { .. }) => return Err(error),
-                        Err(error) => {
-                            tracing::warn!(%error, "the previous backup cannot be read, so this one is full");
-                        }
-                    }
-                }
-                Err(error @ BackupError::Target { .. }) => return Err(error),
-                _ if options.takes_over => {}
-                Ok(_) => return Err(BackupError::OtherCluster(target.to_string())),
-                Err(error) => {
-                    let reason = error.to_string();
-                    return Err(BackupError::UnknownOwner { target: target.to_string(), reason });
-                }
-            }
-        }
+        let parent = match newest {
+            Some(newest) => read_parent(target, newest, keys, &cluster, options.takes_over).await?,
+            None => Vec::new(),
+        };
         let number = newest.unwrap_or(0).saturating_add(1);
-        // A higher number is left from backups that were deleted by hand.
-        let reusable_from =
-            Some(target.reusable_from().await?).filter(|from| *from <= number).unwrap_or(0);
+
+        let mut reusable_from = target.reusable_from().await?;
+        if reusable_from > number {
+            // It is left over from backups that were deleted by hand.
+            reusable_from = 0;
+        }
+
         Ok(Self { target, key, cluster, number, parent, reusable_from, is_full: options.is_full })
     }
 
@@ -208,6 +218,34 @@ impl<'a> Writer<'a> {
         }
     }
 
+    /// Stores the copies one after another. `levels` has the feature level of each server.
+    async fn store_copies(
+        &self,
+        copies: Vec<ShardCopy>,
+        levels: &BTreeMap<NodeKind, u32>,
+        time_ms: u64,
+    ) -> Result<Vec<BackupShard>, BackupError> {
+        let mut shards = Vec::new();
+        for ShardCopy { key: (kind, shard), node, parts } in copies {
+            let files = match self.store(kind, shard, parts).await {
+                Err(BackupError::Cluster(reason)) => return Err(BackupError::Source(reason)),
+                files => files?,
+            };
+
+            shards.push(BackupShard {
+                kind,
+                shard,
+                feature_level: levels.get(&kind).copied().unwrap_or_default(),
+                time_ms,
+                is_behind: false,
+                node,
+                highest_shard: None,
+                files,
+            });
+        }
+        Ok(shards)
+    }
+
     /// Reads the copy of a shard to its end, and stores its new chunks.
     pub(crate) async fn store(
         &self,
@@ -220,6 +258,7 @@ impl<'a> Writer<'a> {
         let known = previous.reusable_chunks((kind, shard));
         let known: &BTreeMap<&str, &Chunk> =
             &known.map(|chunk| (chunk.id.as_str(), chunk)).collect();
+
         let received = futures::stream::try_unfold(parts, |mut parts| async move {
             Ok(receive_chunk(name, &mut parts).await?.map(|chunk| (chunk, parts)))
         });
@@ -227,32 +266,38 @@ impl<'a> Writer<'a> {
             .map_ok(|chunk| self.store_chunk(name, chunk, known))
             .try_buffered(CONCURRENT_CHUNKS);
         let mut stored = std::pin::pin!(stored);
+
         let mut files: Vec<BackupFile> = Vec::new();
         while let Some((name, chunk)) = stored.try_next().await? {
-            match files.last_mut().filter(|file| file.name == name) {
-                Some(file) => file.chunks.push(chunk),
-                None => files.push(BackupFile { name, chunks: vec![chunk] }),
+            match files.last_mut() {
+                Some(file) if file.name == name => file.chunks.push(chunk),
+                _ => files.push(BackupFile { name, chunks: vec![chunk] }),
             }
         }
         Ok(files)
     }
 
-    /// Returns the name of the chunk's file, and the chunk's entry.
+    /// Stores a chunk, unless it is `known`. Returns the name of the chunk's file, and the chunk's entry.
     async fn store_chunk(
         &self,
         shard: &str,
-        ReceivedChunk { file, id, bytes, pieces }: ReceivedChunk,
+        received: ReceivedChunk,
         known: &BTreeMap<&str, &Chunk>,
     ) -> Result<(String, Chunk), BackupError> {
+        let ReceivedChunk { file, id, bytes, pieces } = received;
         if pieces.is_empty() {
-            if let Some(chunk) = known.get(id.as_str()).filter(|it| it.bytes == bytes) {
+            if let Some(chunk) = known.get(id.as_str())
+                && chunk.bytes == bytes
+            {
                 return Ok((file, Chunk::clone(chunk)));
-            } else if bytes > 0 {
+            }
+            if bytes > 0 {
                 return Err(BackupError::Cluster(format!(
                     "{shard}: the node did not send the chunk {id}"
                 )));
             }
         }
+
         let chunk = Chunk { backup: self.number, key: self.key.fingerprint.clone(), id, bytes };
         let path = chunk.path();
         let sealed = self.key.seal(path.as_bytes(), &pieces);
@@ -265,55 +310,65 @@ impl<'a> Writer<'a> {
     pub(crate) async fn finish(
         self,
         shards: &mut Vec<BackupShard>,
-        lacking: impl Iterator<Item = (NodeKind, u32)>,
+        lacking: impl Iterator<Item = ShardKey>,
         time_ms: u64,
     ) -> Result<Header, BackupError> {
-        let lacking: Vec<_> = lacking.collect();
-        let copied = shards.iter().map(|it| (it.kind, it.shard));
-        let all: Vec<_> = copied.chain(lacking.iter().copied()).collect();
-        for directory in shards.iter_mut().filter(|it| it.shard == 0) {
-            let of_server = all.iter().filter(|(kind, _)| *kind == directory.kind);
-            directory.highest_shard = of_server.map(|(_, shard)| *shard).max();
-        }
+        let lacking: Vec<ShardKey> = lacking.collect();
+        record_highest_shards(shards, &lacking);
+
         let mut lacks = Vec::new();
         for (kind, shard) in lacking {
             lacks.push(shard_name(kind, shard));
-            let earlier = self.previous().shard((kind, shard)).cloned();
-            shards.extend(earlier.map(|earlier| BackupShard { is_behind: true, ..earlier }));
+            if let Some(earlier) = self.previous().shard((kind, shard)) {
+                shards.push(BackupShard { is_behind: true, ..earlier.clone() });
+            }
         }
         shards.sort_by_key(|shard| (shard.kind, shard.shard));
-        let chunks = || shards.iter().flat_map(BackupShard::chunks);
-        let level = |kind| {
-            let of_server = shards.iter().filter(|it| it.kind == kind);
-            of_server.map(|it| it.feature_level).max().unwrap_or_default()
-        };
-        let header = Header {
+        let header = self.header(shards, lacks, time_ms);
+
+        // Creating the manifest would not notice a backup that has taken this number, and has expired since.
+        let newest = self.target.patient().numbers().await?.last().copied().unwrap_or(0);
+        if newest + 1 != self.number {
+            return Err(BackupError::Overtaken(self.target.to_string()));
+        }
+
+        let manifest = encode(&header, shards, self.key);
+        self.target.patient().put(&manifest_path(self.number), manifest, PutMode::Create).await?;
+        Ok(header)
+    }
+
+    fn header(&self, shards: &[BackupShard], lacks: Vec<String>, time_ms: u64) -> Header {
+        let queue_shards = shards.iter().filter(|shard| shard.kind == NodeKind::Queue);
+        let app_shards = shards.iter().filter(|shard| shard.kind == NodeKind::App);
+        let chunks = shards.iter().flat_map(BackupShard::chunks);
+        let new_chunks =
+            shards.iter().flat_map(BackupShard::chunks).filter(|chunk| chunk.backup == self.number);
+
+        Header {
             format: FORMAT_VERSION,
             key: self.key.fingerprint.clone(),
             number: self.number,
             time_ms,
-            cluster: self.cluster,
+            cluster: self.cluster.clone(),
             lacks,
-            queue_shards: shards
-                .iter()
-                .filter(|it| it.kind == NodeKind::Queue && it.shard > 0)
-                .count(),
-            app_shards: shards.iter().filter(|it| it.kind == NodeKind::App).count(),
-            queue_level: level(NodeKind::Queue),
-            app_level: level(NodeKind::App),
-            bytes: chunks().map(|chunk| chunk.bytes).sum(),
-            new_bytes: chunks()
-                .filter(|it| it.backup == self.number)
-                .map(|chunk| chunk.bytes)
-                .sum(),
-        };
-        // The number is also free again if another backup has taken it, and has expired since.
-        if self.target.patient().numbers().await?.last().copied().unwrap_or(0) + 1 != self.number {
-            return Err(BackupError::Overtaken(self.target.to_string()));
+            queue_shards: queue_shards.clone().filter(|entry| entry.shard > 0).count(),
+            app_shards: app_shards.clone().count(),
+            queue_level: queue_shards.map(|shard| shard.feature_level).max().unwrap_or_default(),
+            app_level: app_shards.map(|shard| shard.feature_level).max().unwrap_or_default(),
+            bytes: chunks.map(|chunk| chunk.bytes).sum(),
+            new_bytes: new_chunks.map(|chunk| chunk.bytes).sum(),
         }
-        let manifest = encode(&header, shards, self.key);
-        self.target.patient().put(&manifest_path(self.number), manifest, PutMode::Create).await?;
-        Ok(header)
+    }
+}
+
+/// Sets [`BackupShard::highest_shard`] of the directories among `copied`.
+fn record_highest_shards(copied: &mut [BackupShard], lacking: &[ShardKey]) {
+    let mut all: Vec<ShardKey> = copied.iter().map(|entry| (entry.kind, entry.shard)).collect();
+    all.extend_from_slice(lacking);
+
+    for directory in copied.iter_mut().filter(|entry| entry.shard == 0) {
+        let of_server = all.iter().filter(|(kind, _)| *kind == directory.kind);
+        directory.highest_shard = of_server.map(|(_, shard)| *shard).max();
     }
 }
 
@@ -322,31 +377,40 @@ async fn receive_chunk(
     shard: &str,
     parts: &mut (impl Stream<Item = Result<BackupPart, Status>> + Unpin),
 ) -> Result<Option<ReceivedChunk>, BackupError> {
-    let malformed = || BackupError::Cluster(format!("{shard}: the node sent a malformed chunk"));
     let first = next_part(shard, parts).await?;
     if first.file.is_empty() {
         return Ok(None);
     }
     if first.chunk.is_empty() || first.chunk_bytes > MAX_CHUNK_BYTES {
-        return Err(malformed());
+        return Err(malformed_chunk(shard));
     }
+
     let id = const_hex::encode(&first.chunk);
     let mut chunk =
         ReceivedChunk { file: first.file, id, bytes: first.chunk_bytes, pieces: Vec::new() };
     if first.data.is_empty() {
         return Ok(Some(chunk));
     }
+
     let mut received = first.data.len() as u64;
     chunk.pieces.push(first.data);
     while received < chunk.bytes {
         let part = next_part(shard, parts).await?;
         if part.file != chunk.file || !part.chunk.is_empty() || part.data.is_empty() {
-            return Err(malformed());
+            return Err(malformed_chunk(shard));
         }
         received += part.data.len() as u64;
         chunk.pieces.push(part.data);
     }
-    if received == chunk.bytes { Ok(Some(chunk)) } else { Err(malformed()) }
+
+    if received != chunk.bytes {
+        return Err(malformed_chunk(shard));
+    }
+    Ok(Some(chunk))
+}
+
+fn malformed_chunk(shard: &str) -> BackupError {
+    BackupError::Cluster(format!("{shard}: the node sent a malformed chunk"))
 }
 
 async fn next_part(
@@ -357,14 +421,21 @@ async fn next_part(
     part.ok_or_else(|| BackupError::Cluster(format!("{shard}: the node did not send all files")))
 }
 
-/// Fails, with a text for the caller, if it would record the files under another format version.
-pub fn check_request(request: &BackupRequest) -> Result<(), String> {
-    let version = request.format_version.max(1);
-    if request.hash_only || version == u32::from(FORMAT_VERSION) {
-        return Ok(());
+/// The caller of a node writes backups of another format version than that of the node's files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the node has format version {FORMAT_VERSION}, but the caller writes backups of version \
+     {caller_version}: use the tercet of the node's build"
+)]
+pub struct FormatMismatch {
+    caller_version: u32,
+}
+
+/// Checks at a node that the caller would record the files under their own format version.
+pub fn check_request(request: &BackupRequest) -> Result<(), FormatMismatch> {
+    let caller_version = request.format_version.max(1);
+    if !request.hash_only && caller_version != u32::from(FORMAT_VERSION) {
+        return Err(FormatMismatch { caller_version });
     }
-    Err(format!(
-        "the node has format version {FORMAT_VERSION}, but the caller writes backups of version \
-         {version}: use the tercet of the node's build"
-    ))
+    Ok(())
 }

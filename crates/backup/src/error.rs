@@ -1,6 +1,8 @@
-//! Why a backup cannot be written or read.
+//! Why a backup cannot be written or read, and why its name is invalid.
 
 use tercet_admin::{FORMAT_VERSION, NodeKind};
+
+use crate::bucket::BucketSettingError;
 
 /// Why a backup cannot be written or read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,12 +46,12 @@ pub enum BackupError {
          gone and this one replaces it, run: tercet backup create {0} --take-over"
     )]
     OtherCluster(String),
-    /// As [`Self::OtherCluster`], but this cluster is held, so it may be a rehearsal.
+    /// As [`Self::OtherCluster`], but this cluster is suspended ("held" for users), so it may be a rehearsal.
     #[error(
         "{0} holds the backups of another cluster, and this one is held. In a rehearsal, leave that \
          target alone; if this cluster replaces that one, release it first: tercet cluster release"
     )]
-    Held(String),
+    Suspended(String),
     /// It is not known whose backup the newest of the target is.
     #[error("{reason}; to go on after it, run: tercet backup create {target} --take-over")]
     UnknownOwner {
@@ -73,4 +75,27 @@ pub enum BackupError {
     /// A name, a key or a permission is wrong.
     #[error("{0}")]
     Invalid(String),
+}
+
+/// Why a text is not usable as the name of a target, or of a backup.
+#[derive(Debug, thiserror::Error)]
+pub enum NameError {
+    /// It is neither a bucket nor a directory.
+    #[error("expected s3://BUCKET/PREFIX, or a directory")]
+    Malformed,
+    /// The prefix within the bucket is invalid.
+    #[error(transparent)]
+    Prefix(#[from] object_store::path::Error),
+    /// A server was given a relative path, which would be on the node's own disk.
+    #[error("expected s3://BUCKET/PREFIX, or the absolute path of a directory")]
+    RelativePath,
+    /// It is a bucket, and the `AWS_` variables are invalid.
+    #[error(transparent)]
+    Settings(#[from] BucketSettingError),
+    /// A server was given the latest backup of this target, which changes while the old cluster still writes.
+    #[error(
+        "all nodes must load the same backup, so name it by its number; to find that, run: \
+         tercet backup list {0}"
+    )]
+    Latest(String),
 }

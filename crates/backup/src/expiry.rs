@@ -1,8 +1,8 @@
 //! Deletes old backups, and the chunks that only they need. It takes no lock.
 //!
 //! Backups expire oldest first, and never the newest. A backup needs only its own chunks and those that
-//! the one before it needs. So a chunk from before the oldest backup that this one does not need is needed
-//! by no later one, and by none that is being written.
+//! the one before it needs. So if the oldest backup does not need a chunk from before it, then no later
+//! backup does, and none that is being written.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,31 +18,33 @@ use crate::target::{Target, number_in};
 
 impl Target {
     /// Deletes the backups that are not needed to go back by `keep` from the `newest`, and returns their
-    /// number. One that is older stays, so the last backup before a long outage survives it.
+    /// number. One older backup stays, so the last backup before a long outage survives it. Errors: `Target`.
     pub async fn expire(&self, newest: &Header, keep: Duration) -> Result<usize, BackupError> {
         let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
         let cutoff_ms = newest.time_ms.saturating_sub(keep_ms);
         let mut numbers = self.numbers().await?;
         numbers.retain(|number| *number <= newest.number);
+
         let mut expired = 0;
         for (position, number) in numbers.iter().enumerate().skip(1).take(MAX_EXPIRED_AT_ONCE) {
             match self.header(*number).await {
                 Ok(header) if header.time_ms <= cutoff_ms => expired = position,
-                // The time was wrong then, so it goes with the next one.
+                // The clock was wrong then, so it expires with the next one.
                 Ok(header) if header.time_ms > newest.time_ms => {}
                 Ok(_) => break,
                 Err(error @ BackupError::Target { .. }) => return Err(error),
-                // It goes with the next one that can be read.
+                // It expires with the next one that can be read.
                 Err(_) => {}
             }
         }
+
         for number in &numbers[..expired] {
             self.delete(&manifest_path(*number)).await?;
         }
         Ok(expired)
     }
 
-    /// Deletes the chunks of expired backups that no other needs, and returns their number.
+    /// Deletes the chunks of expired backups that no other needs, and returns their number. Errors: `Target`.
     pub async fn sweep(&self, keys: &BackupKeys) -> Result<usize, BackupError> {
         let Some(oldest) = self.numbers().await?.first().copied() else { return Ok(0) };
         let backup = match Backup::read(self, oldest, keys).await {
@@ -53,6 +55,7 @@ impl Target {
                 return Ok(0);
             }
         };
+
         let needed: BTreeSet<String> =
             backup.shards.iter().flat_map(BackupShard::chunks).map(Chunk::path).collect();
         let mut unneeded = Vec::new();
@@ -62,6 +65,7 @@ impl Target {
             }
         })
         .await?;
+
         let count = unneeded.len();
         let deletions =
             futures::stream::iter(unneeded).map(|path| async move { self.delete(&path).await });
@@ -84,6 +88,7 @@ impl Target {
             missing.remove(path);
         })
         .await?;
+
         if !missing.is_empty() {
             self.set_reusable_from(newest + 1).await?;
         }

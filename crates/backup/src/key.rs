@@ -25,23 +25,26 @@ const MAX_PROVED_KEYS: usize = 4;
 const FINGERPRINT_BYTES: usize = 4;
 
 /// Reads a key file, which has the form of a cluster key's: one key on each line, the newest last.
+///
+/// Errors: `Invalid` if it cannot be read, is open to other users, or has no key of the minimum length.
 pub fn read_key_file(file: &Path) -> Result<Vec<String>, BackupError> {
-    let invalid = |reason: &dyn std::fmt::Display| {
-        BackupError::Invalid(format!("the key file {}: {reason}", file.display()))
-    };
-    let mode = std::fs::metadata(file).map_err(|error| invalid(&error))?.permissions().mode();
+    let metadata = std::fs::metadata(file).map_err(|error| invalid_key_file(file, &error))?;
     // The group may read it, as it must for a mounted secret of Kubernetes.
-    if mode & 0o007 != 0 {
-        return Err(invalid(&"other users have access to it; run chmod 600 on it"));
+    if metadata.permissions().mode() & 0o007 != 0 {
+        return Err(invalid_key_file(file, &"other users have access to it; run chmod 600 on it"));
     }
-    let text = std::fs::read_to_string(file).map_err(|error| invalid(&error))?;
+
+    let text = std::fs::read_to_string(file).map_err(|error| invalid_key_file(file, &error))?;
     let keys: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
     if keys.is_empty() || keys.iter().any(|key| key.len() < MIN_KEY_CHARS) {
-        return Err(invalid(&format_args!(
-            "expected a key of at least {MIN_KEY_CHARS} characters"
-        )));
+        let reason = format!("expected a key of at least {MIN_KEY_CHARS} characters");
+        return Err(invalid_key_file(file, &reason));
     }
     Ok(keys)
+}
+
+fn invalid_key_file(file: &Path, reason: &dyn std::fmt::Display) -> BackupError {
+    BackupError::Invalid(format!("the key file {}: {reason}", file.display()))
 }
 
 /// One key. It is never printed.
@@ -74,6 +77,7 @@ impl BackupKey {
         for piece in plain {
             sealed.extend_from_slice(piece);
         }
+
         let nonce = Nonce::assume_unique_for_key(nonce);
         let tag = self.cipher.seal_in_place_separate_tag(
             nonce,
@@ -109,7 +113,7 @@ impl BackupKeys {
         Self(texts.iter().map(|text| BackupKey::new(text.as_ref())).collect())
     }
 
-    /// The keys in a file, or without one [`LOCAL_KEY`].
+    /// The keys in a file, or without one [`LOCAL_KEY`]. Errors: as [`read_key_file`].
     pub fn read(file: Option<&Path>) -> Result<Self, BackupError> {
         match file {
             Some(file) => Ok(Self::of(&read_key_file(file)?)),
@@ -136,14 +140,21 @@ impl BackupKeys {
         if given.id() != CREDENTIALS_ID {
             return false;
         }
+
         let is_needed = path.starts_with("/tercet.admin.v1.Backups/")
             || path == "/tercet.admin.v1.Admin/Status";
+        is_needed
+            && given
+                .secret()
+                .rsplit(',')
+                .take(MAX_PROVED_KEYS)
+                .any(|secret| self.has_secret(secret))
+    }
+
+    fn has_secret(&self, secret: &str) -> bool {
         // Hashes are compared, so that the time of a comparison tells nothing about a secret.
-        let is_known = |secret: &str| {
-            let hash = derive("comparison", secret);
-            self.0.iter().any(|key| derive("comparison", &key.secret).as_ref() == hash.as_ref())
-        };
-        is_needed && given.secret().rsplit(',').take(MAX_PROVED_KEYS).any(is_known)
+        let hash = derive("comparison", secret);
+        self.0.iter().any(|key| derive("comparison", &key.secret).as_ref() == hash.as_ref())
     }
 
     pub(crate) fn find(&self, fingerprint: &str) -> Result<&BackupKey, BackupError> {

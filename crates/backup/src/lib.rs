@@ -7,7 +7,7 @@
 //!           ─> expiry                deletes old backups, and the chunks that only they need
 //!  restore <── reader <── target
 //! ```
-//! `docs/decisions/backups.md` explains the design.
+//! `docs/decisions/backups-and-recovery.md` explains the design.
 
 mod bucket;
 mod create;
@@ -26,11 +26,14 @@ mod target;
 #[cfg(test)]
 mod tests;
 
-pub use create::{CreateOptions, Created, check_request, create};
-pub use error::BackupError;
+pub use bucket::BucketSettingError;
+pub use create::{CreateOptions, Created, FormatMismatch, check_request, create};
+pub use error::{BackupError, NameError};
 pub use key::{BackupKeys, LOCAL_KEY, read_key_file};
 pub use manifest::{BackupFile, BackupShard, Chunk, Header};
-pub use reader::{Backup, BackupName, FilePieces, QueueContents, ShardReader, StoredMessage};
+pub use reader::{
+    Backup, BackupName, FilePieces, QueueContents, ReadError, ShardReader, StoredMessage,
+};
 pub use restoration::{Restoration, check_before_restore, check_restored_from};
 pub use schedule::{Schedule, ScheduleHost, Scheduler, Turn};
 pub use survey::{Cluster, NodeAddress};

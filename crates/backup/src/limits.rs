@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The longest write pause of each attempt to begin a backup. Only the last attempt leaves shards out.
+/// The longest write pause of each attempt to begin a backup. Only the last attempt omits shards.
 pub(crate) const WRITE_PAUSES: [Duration; 4] = [
     Duration::from_millis(500),
     Duration::from_secs(1),
@@ -21,13 +21,13 @@ pub(crate) const SOURCE_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const SOURCE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The largest message in the stream of a copy: a part ends with a whole body.
 pub(crate) const MAX_PART_BYTES: usize = 32 * 1024 * 1024;
-/// The largest chunk that a node may send. It is held in memory.
+/// The largest chunk that a node may send. It is buffered in memory.
 pub(crate) const MAX_CHUNK_BYTES: u64 = 64 * 1024 * 1024;
 /// The chunks that are reported to a node as already stored. Their ids must fit into one gRPC message.
 pub(crate) const MAX_KNOWN_CHUNKS: usize = 400_000;
 /// Chunks that are written or read at the same time.
 pub const CONCURRENT_CHUNKS: usize = 4;
-/// The nodes keep their logs until their copies are read, so a backup is given up after this time.
+/// The nodes pin their logs until their copies are read, so a backup times out after this time.
 pub(crate) const MAX_BACKUP_TIME: Duration = Duration::from_secs(6 * 3600);
 /// How often a full backup begins if other backups overtake it. The first of those may be incremental,
 /// and the second is full, so the later attempts have little to store.
@@ -36,9 +36,9 @@ pub(crate) const FULL_BACKUP_ATTEMPTS: usize = 5;
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time for one request to a bucket, with its response.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often a failed request is repeated.
+/// How often a failed request is retried.
 pub(crate) const REQUEST_RETRIES: usize = 3;
-/// How long it is repeated in the middle of a transfer. A signed request is valid for hardly longer.
+/// How long it is retried during a transfer. A signed request is valid for hardly longer.
 pub(crate) const TRANSFER_RETRY_TIME: Duration = Duration::from_secs(5 * 60);
 /// How many replicas a backup tries, if each fails while it is copied.
 pub(crate) const SOURCE_ATTEMPTS: usize = 3;
@@ -50,16 +50,16 @@ pub(crate) const MAX_OBJECT_BYTES: u64 = 512 * 1024 * 1024;
 pub(crate) const MAX_HEADER_BYTES: u64 = 64 * 1024;
 /// The shortest interval of scheduled backups.
 pub const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the scheduler looks whether a backup is due.
+/// How often the scheduler checks whether a backup is due.
 pub(crate) const SCHEDULE_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A failed backup is repeated after this time, or after its interval if that is shorter.
+/// A failed backup is retried after this time, or after its interval if that is shorter.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// The backups that expire after one new backup, so that the next one is not late.
 pub(crate) const MAX_EXPIRED_AT_ONCE: usize = 100;
 /// Looking for unneeded and for missing chunks lists them all, so it is done only this often.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
+/// How often each node checks whether it shares the target directory with the others.
+pub(crate) const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 // An id has 32 bytes, a tag and a length.
 const _: () = assert!(MAX_KNOWN_CHUNKS * 34 < tercet_proto::limits::MAX_WIRE_BYTES);
-/// How often each node looks whether it shares the target directory with the others.
-pub(crate) const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(30);

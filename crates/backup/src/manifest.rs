@@ -26,7 +26,7 @@ pub struct Header {
     pub cluster: String,
     /// The shards that could not be copied at that instant, such as "queue shard 2".
     pub lacks: Vec<String>,
-    /// The shards that hold queues. The directory does not count.
+    /// The shards that contain queues. The directory does not count.
     pub queue_shards: usize,
     /// The shards of the payment server, with its directory.
     pub app_shards: usize,
@@ -34,7 +34,7 @@ pub struct Header {
     pub queue_level: u32,
     /// The same for the payment server.
     pub app_level: u32,
-    /// The size of all its files.
+    /// The size of all its files. Units: bytes.
     pub bytes: u64,
     /// The part of that which no earlier backup had.
     pub new_bytes: u64,
@@ -55,7 +55,8 @@ pub struct BackupShard {
     pub shard: u32,
     /// The feature level of its server just before it was copied.
     pub feature_level: u32,
-    /// When it was copied. That is before the time of the backup if the shard is behind.
+    /// When it was copied, in milliseconds since the Unix epoch. That is before the time of the backup if the
+    /// shard is behind.
     pub time_ms: u64,
     /// Whether the backup lacks the shard, and this is the copy of an earlier one.
     pub is_behind: bool,
@@ -139,11 +140,14 @@ pub(crate) fn decode(
     keys: &BackupKeys,
 ) -> Result<(Header, Vec<BackupShard>), BackupError> {
     let header = decode_header(name, bytes)?;
+
     let line = first_line(bytes);
     let sealed = bytes.slice(bytes.len().min(line.len() + 1)..);
     let body = keys.find(&header.key)?.open(line, sealed);
     let body = body.ok_or_else(|| damaged(name, &"the manifest is not what was written"))?;
-    Ok((header, serde_json::from_slice(&body).map_err(|error| damaged(name, &error))?))
+
+    let shards = serde_json::from_slice(&body).map_err(|error| damaged(name, &error))?;
+    Ok((header, shards))
 }
 
 fn first_line(bytes: &[u8]) -> &[u8] {

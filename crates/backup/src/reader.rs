@@ -12,7 +12,7 @@ use futures::stream::BoxStream;
 use tercet_admin::NodeKind;
 use tercet_proto::queue::v1::{Message, Override, QueueAttributes};
 
-use crate::error::BackupError;
+use crate::error::{BackupError, NameError};
 use crate::key::BackupKeys;
 use crate::limits::CONCURRENT_CHUNKS;
 use crate::manifest::{BackupShard, Chunk, Header, decode, manifest_path, shard_name};
@@ -34,16 +34,11 @@ enum Choice {
 }
 
 impl BackupName {
-    /// Parses a name that means the same backup to every node. Errors: it is `TARGET@latest`, which
-    /// changes while the old cluster still writes, or it is no name.
-    pub fn parse_fixed(text: &str) -> Result<Self, String> {
+    /// Parses a name that means the same backup to every node. Errors: `Latest`, and those of a [`Location`].
+    pub fn parse_fixed(text: &str) -> Result<Self, NameError> {
         let name: Self = text.parse()?;
         if name.choice == Choice::Latest {
-            return Err(format!(
-                "all nodes must load the same backup, so name it by its number; to find that, run: \
-                 tercet backup list {}",
-                name.location
-            ));
+            return Err(NameError::Latest(name.location.to_string()));
         }
         Ok(name)
     }
@@ -84,15 +79,19 @@ impl BackupName {
 }
 
 impl FromStr for BackupName {
-    type Err = String;
+    type Err = NameError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let chosen = text.rsplit_once('@').and_then(|(target, choice)| match choice {
-            "latest" => Some((target, Choice::Latest)),
-            number => Some((target, Choice::Number(number.parse().ok()?))),
-        });
-        let (target, choice) = chosen.unwrap_or((text, Choice::Only));
+    fn from_str(text: &str) -> Result<Self, NameError> {
+        let (target, choice) = split_choice(text).unwrap_or((text, Choice::Only));
         Ok(Self { location: target.parse()?, choice })
+    }
+}
+
+/// Splits a name into its target and what follows the last `@`, if that is a number or `latest`.
+fn split_choice(text: &str) -> Option<(&str, Choice)> {
+    match text.rsplit_once('@')? {
+        (target, "latest") => Some((target, Choice::Latest)),
+        (target, number) => Some((target, Choice::Number(number.parse().ok()?))),
     }
 }
 
@@ -111,15 +110,19 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// Opens a backup.
+    /// Opens a backup, and verifies its manifest.
+    ///
+    /// Errors: `Invalid` if the name selects none; `Target`, `Damaged`, `OtherFormatVersion`, `WrongKey`.
     pub async fn open(name: &BackupName, keys: &BackupKeys) -> Result<Self, BackupError> {
         let hint = name.hint();
         let target = Target::open(&name.location)
             .map_err(|error| BackupError::Invalid(format!("{error}{hint}")))?;
+
         let numbers = target.numbers().await?;
         let (Some(oldest), Some(newest)) = (numbers.first(), numbers.last()) else {
             return Err(BackupError::Invalid(format!("{target} holds no backup{hint}")));
         };
+
         let number = match name.choice {
             Choice::Latest => *newest,
             Choice::Only if oldest == newest => *newest,
@@ -147,7 +150,7 @@ impl Backup {
         Ok(Self { target: target.clone(), keys: keys.clone(), header, shards })
     }
 
-    /// Tells it from all other backups, also from those of other targets.
+    /// An id that distinguishes it from all other backups, also from those of other targets.
     #[must_use]
     pub fn id(&self) -> String {
         let Header { cluster, number, time_ms, .. } = &self.header;
@@ -179,7 +182,7 @@ impl Backup {
         read_chunk(&self.target, &self.keys, chunk).await
     }
 
-    /// A function that begins to read the files of a shard, without so many of the first pieces.
+    /// A function that begins to read the files of a shard. Its argument is the number of pieces to skip.
     pub fn files(&self, shard: &BackupShard) -> impl Fn(u64) -> FilePieces + Send + Sync + use<> {
         let target = self.target.clone();
         let keys = self.keys.clone();
@@ -187,6 +190,7 @@ impl Backup {
         for file in &shard.files {
             pieces.extend(file.chunks.iter().map(|chunk| (file.name.clone(), chunk.clone())));
         }
+
         move |skipped| {
             let target = target.clone();
             let keys = keys.clone();
@@ -205,15 +209,14 @@ impl fmt::Display for Backup {
 }
 
 pub(crate) fn missing_shards(header: &Header, shards: &[BackupShard]) -> Vec<String> {
-    let has_copy =
-        |name: &str| shards.iter().any(|shard| shard_name(shard.kind, shard.shard) == name);
-    let mut missing: Vec<String> =
-        header.lacks.iter().filter(|name| !has_copy(name)).cloned().collect();
+    let mut missing = header.lacks.clone();
+    missing.retain(|name| !shards.iter().any(|entry| shard_name(entry.kind, entry.shard) == *name));
+
     // A node refuses to restore a shard that the copy of the directory does not list.
     for directory in shards {
         let Some(highest) = directory.highest_shard else { continue };
         if let Some(added) =
-            shards.iter().find(|it| it.kind == directory.kind && it.shard > highest)
+            shards.iter().find(|entry| entry.kind == directory.kind && entry.shard > highest)
         {
             let name = shard_name(directory.kind, directory.shard);
             missing.push(format!("{name} from after shard {} was added", added.shard));
@@ -249,9 +252,12 @@ async fn read_chunk(
 ) -> Result<Bytes, BackupError> {
     let path = chunk.path();
     let key = keys.find(&chunk.key)?;
-    let bytes = key.open(path.as_bytes(), target.patient().get(&path).await?);
-    let bytes = bytes.filter(|bytes| bytes.len() as u64 == chunk.bytes);
-    bytes.ok_or_else(|| target.damaged(&path, "it is not what was written"))
+    let sealed = target.patient().get(&path).await?;
+
+    match key.open(path.as_bytes(), sealed) {
+        Some(bytes) if bytes.len() as u64 == chunk.bytes => Ok(bytes),
+        _ => Err(target.damaged(&path, "it is not what was written")),
+    }
 }
 
 /// A message that a queue had at the time of a backup.
@@ -263,6 +269,9 @@ pub struct StoredMessage {
     pub due_ms: u64,
 }
 
+/// Why a [`ShardReader`] cannot read a backup. It wraps an error of the server, which this crate cannot name.
+pub type ReadError = Box<dyn std::error::Error + Send + Sync>;
+
 /// A queue as a backup has it.
 pub struct QueueContents {
     /// Its settings.
@@ -272,10 +281,10 @@ pub struct QueueContents {
     /// The messages of undecided transactions. They are not among `messages`.
     pub half_messages: u64,
     /// All that were not acknowledged, always in the same order. That is the order of delivery within a group.
-    pub messages: Box<dyn Iterator<Item = Result<StoredMessage, String>> + Send>,
+    pub messages: Box<dyn Iterator<Item = Result<StoredMessage, ReadError>> + Send>,
 }
 
-/// Looks into the shards of a backup, which takes the server's code. Each `scratch` is an empty directory
+/// Reads the rows of a backup's shards, which needs the server's code. Each `scratch` is an empty directory
 /// that exists as long as the result.
 pub trait ShardReader: Sync {
     /// Reads the queue `name`.
@@ -285,7 +294,7 @@ pub trait ShardReader: Sync {
         name: String,
         cluster_keys: Vec<String>,
         scratch: PathBuf,
-    ) -> BoxFuture<'static, Result<QueueContents, String>>;
+    ) -> BoxFuture<'static, Result<QueueContents, ReadError>>;
 
     /// Whether the messages can be decrypted with these cluster keys.
     fn can_decrypt(
@@ -293,7 +302,7 @@ pub trait ShardReader: Sync {
         backup: Backup,
         cluster_keys: Vec<String>,
         scratch: PathBuf,
-    ) -> BoxFuture<'static, Result<bool, String>>;
+    ) -> BoxFuture<'static, Result<bool, ReadError>>;
 
     /// Verifies the files of a shard of either server. Errors: `InvalidData` for damage, and those of `pieces`.
     fn verify_files(

@@ -31,9 +31,12 @@ impl Restoration {
     /// Whether one of two nodes was restored recently, and the other from another backup, or not at all.
     #[must_use]
     pub fn conflict(one: Option<&Self>, other: Option<&Self>, now_ms: u64) -> bool {
-        let is_recent = |it: &Self| now_ms.saturating_sub(it.at_ms) < MISMATCH_REPORTED_MS;
-        one.map(|it| &it.backup) != other.map(|it| &it.backup)
-            && (one.is_some_and(is_recent) || other.is_some_and(is_recent))
+        let have_same_backup = one.map(|one| &one.backup) == other.map(|other| &other.backup);
+        let is_recent = one
+            .into_iter()
+            .chain(other)
+            .any(|restoration| now_ms.saturating_sub(restoration.at_ms) < MISMATCH_REPORTED_MS);
+        !have_same_backup && is_recent
     }
 }
 
@@ -50,6 +53,7 @@ pub async fn check_before_restore(
     if data_dir.join(IDENTITY_FILE).exists() {
         return Ok(());
     }
+
     let header = Backup::open(name, keys).await?.header;
     let level = match server {
         NodeKind::Queue => header.queue_level,
@@ -67,14 +71,16 @@ pub async fn check_before_restore(
 
 /// Fails unless a node that has data was restored from this backup: a restore that is ignored would look
 /// like one that has worked. `restoration` is the text of its [`Restoration`]. The target is not read,
-/// so a restored node restarts while that is away.
+/// so a restored node can restart while that is unreachable.
 pub fn check_restored_from(
     name: &BackupName,
     restoration: Option<&str>,
 ) -> Result<(), BackupError> {
-    if restoration.and_then(Restoration::parse).is_some_and(|it| name.may_name(&it.backup)) {
+    let restoration = restoration.and_then(Restoration::parse);
+    if restoration.is_some_and(|restoration| name.may_name(&restoration.backup)) {
         return Ok(());
     }
+
     Err(BackupError::Invalid(
         "this node has data that are not from this backup; to restore it, start all nodes with empty \
          data directories, and to keep the data, remove --restore or TERCET_RESTORE"

@@ -15,7 +15,7 @@ use tercet_proto::admin::v1::BackupStatus;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use crate::create::{CreateOptions, create};
+use crate::create::{CreateOptions, Created, create};
 use crate::error::BackupError;
 use crate::key::BackupKeys;
 use crate::limits::{
@@ -72,6 +72,8 @@ pub struct Scheduler {
 
 impl Scheduler {
     /// Starts it on a thread of its own, so that encryption and signatures delay no call of a client.
+    ///
+    /// Errors: the thread or its runtime cannot be created.
     pub fn start(
         schedule: Schedule,
         keys: BackupKeys,
@@ -93,6 +95,7 @@ impl Scheduler {
             swept_at: None,
             taken_ms: 0,
         };
+
         let (stop, stopped) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
@@ -120,7 +123,7 @@ async fn watch_directory(location: Location, status: Arc<Mutex<BackupStatus>>) {
     }
 
     loop {
-        // The next backup reports an error.
+        // An error is ignored here, because the next backup reports it.
         let id = async { Target::create(&location)?.id().await }.await;
         status.lock().directory_id = id.unwrap_or(0);
         sleep(DIRECTORY_CHECK_INTERVAL).await;
@@ -147,11 +150,15 @@ impl<H: ScheduleHost> Worker<H> {
                 self.status.lock().active = false;
                 continue;
             };
-            self.status.lock().active |= matches!(turn, Turn::DirectoryLeader);
+            if matches!(turn, Turn::DirectoryLeader) {
+                self.status.lock().active = true;
+            }
+
             let has_failed = !self.status.lock().error.is_empty();
             if !has_failed && !self.is_due() {
                 continue;
             }
+
             let is_active = match turn {
                 Turn::DirectoryLeader => true,
                 Turn::ShardLeader { node } => {
@@ -172,6 +179,7 @@ impl<H: ScheduleHost> Worker<H> {
             Ok(Err(error)) => error.to_string(),
             Err(_panic) => "the backup has panicked; see the log of its node".to_owned(),
         };
+
         let has_succeeded = error.is_empty();
         if !has_succeeded {
             tracing::warn!(%error, "the backup has failed, and is tried again");
@@ -180,54 +188,48 @@ impl<H: ScheduleHost> Worker<H> {
         has_succeeded
     }
 
-    /// A backup from the future does not delay the next.
+    /// Whether the interval has passed. A backup with a time in the future does not delay the next.
     fn is_due(&self) -> bool {
         self.host.now_ms().abs_diff(self.taken_ms) >= millis(self.schedule.interval)
     }
 
+    /// Takes a backup if one is due, and deletes those that have expired.
     async fn back_up(&mut self, cluster: &Cluster) -> Result<(), BackupError> {
-        let target =
-            self.target.clone().map_or_else(|| Target::create(&self.schedule.location), Ok)?;
-        self.target = Some(target.clone());
-        let mut complete = None;
+        let target = self.open_target()?;
+
         // Another node, or an operator, may have taken a backup since.
-        if let Some(newest) = target.numbers().await?.last()
-            && let Ok(header) = target.header(*newest).await
-            && header.cluster == format!("{:016x}", self.host.cluster_id())
-            && (header.app_shards > 0 || !self.schedule.covers_app)
-        {
-            self.record(&header, header.lacks.is_empty());
-            complete = Some(header).filter(|header| header.lacks.is_empty());
+        let mut newest_complete = None;
+        if let Some(header) = self.newest_own_backup(&target).await? {
+            let is_complete = header.lacks.is_empty();
+            self.record(&header, is_complete);
+            if is_complete {
+                newest_complete = Some(header);
+            }
         }
         if !self.is_due() {
             return Ok(());
         }
+
         let began = Instant::now();
         let created = create(cluster, &target, &self.keys, CreateOptions::default()).await;
         // The target may be full, and an operator may have shortened the time to keep.
-        if let (Err(BackupError::Target { .. }), Some(newest)) = (&created, complete)
-            && !cluster.survey().await?.is_held()
+        if let (Err(BackupError::Target { .. }), Some(newest)) = (&created, newest_complete)
+            && !cluster.survey().await?.awaits_operator()
             && target.expire(&newest, self.schedule.keep).await.is_ok_and(|expired| expired > 0)
         {
             target.sweep(&self.keys).await?;
         }
+
         let created = created?;
-        let header = &created.header;
-        self.record(header, created.is_restorable);
-        tracing::info!(
-            number = header.number,
-            new_bytes = header.new_bytes,
-            pause_ms = millis(created.pause),
-            duration_ms = millis(began.elapsed()),
-            "took a backup"
-        );
-        for reason in &created.reasons {
-            tracing::warn!(number = header.number, %reason, "the backup lacks a shard");
-        }
+        self.record(&created.header, created.is_restorable);
+        log_backup(&created, began.elapsed());
+
         if created.allows_expiry {
-            let expired = self.expire(&target, header).await;
-            self.status.lock().expiry_error =
-                expired.as_ref().err().map(BackupError::to_string).unwrap_or_default();
+            let expired = self.expire(&target, &created.header).await;
+            self.status.lock().expiry_error = match &expired {
+                Ok(()) => String::new(),
+                Err(error) => error.to_string(),
+            };
             if let Err(error) = expired {
                 tracing::warn!(%error, "cannot delete old backups");
             }
@@ -235,14 +237,36 @@ impl<H: ScheduleHost> Worker<H> {
         Ok(())
     }
 
+    fn open_target(&mut self) -> Result<Target, BackupError> {
+        if let Some(target) = &self.target {
+            return Ok(target.clone());
+        }
+        let target = Target::create(&self.schedule.location)?;
+        self.target = Some(target.clone());
+        Ok(target)
+    }
+
+    /// The header of the newest backup, if that is this cluster's and covers what the schedule does.
+    async fn newest_own_backup(&self, target: &Target) -> Result<Option<Header>, BackupError> {
+        let Some(&newest) = target.numbers().await?.last() else { return Ok(None) };
+        // If the header cannot be read, the next backup reports that.
+        let Ok(header) = target.header(newest).await else { return Ok(None) };
+
+        let is_own = header.cluster == format!("{:016x}", self.host.cluster_id());
+        let lacks_app = self.schedule.covers_app && header.app_shards == 0;
+        Ok(if is_own && !lacks_app { Some(header) } else { None })
+    }
+
     async fn expire(&mut self, target: &Target, newest: &Header) -> Result<(), BackupError> {
         target.expire(newest, self.schedule.keep).await?;
+
         let sweep_interval = SWEEP_INTERVAL.min(self.schedule.keep);
         if self.swept_at.is_none_or(|at| at.elapsed() >= sweep_interval) {
             let missing = target.check_chunks(newest.number, &self.keys).await?;
             if missing > 0 {
                 tracing::error!(missing, "the target has lost chunks, so the next backup is full");
             }
+
             let chunks = target.sweep(&self.keys).await?;
             self.swept_at = Some(Instant::now());
             tracing::info!(chunks, "deleted the chunks of expired backups");
@@ -252,12 +276,27 @@ impl<H: ScheduleHost> Worker<H> {
 
     fn record(&mut self, header: &Header, is_restorable: bool) {
         self.taken_ms = header.time_ms;
+
         let mut status = self.status.lock();
         if is_restorable {
             status.last_number = header.number;
             status.last_ms = header.time_ms;
         }
         status.lacks.clone_from(&header.lacks);
+    }
+}
+
+fn log_backup(created: &Created, duration: Duration) {
+    let header = &created.header;
+    tracing::info!(
+        number = header.number,
+        new_bytes = header.new_bytes,
+        pause_ms = millis(created.pause),
+        duration_ms = millis(duration),
+        "took a backup"
+    );
+    for reason in &created.reasons {
+        tracing::warn!(number = header.number, %reason, "the backup lacks a shard");
     }
 }
 

@@ -27,7 +27,7 @@ use crate::limits::{
     SOURCE_STALL_TIMEOUT, WRITE_PAUSES,
 };
 use crate::manifest::{BackupShard, Chunk, shard_name};
-use crate::survey::{Cluster, Survey, SurveyedNode, call_error, silent, status_on};
+use crate::survey::{Cluster, Survey, SurveyedNode, call_error, status_on, timed_out};
 
 /// A shard of either server.
 pub(crate) type ShardKey = (NodeKind, u32);
@@ -79,7 +79,7 @@ impl Previous<'_> {
         survey: &Survey,
     ) -> BTreeSet<ShardKey> {
         let mut keys: BTreeSet<ShardKey> =
-            self.shards.iter().map(|it| (it.kind, it.shard)).collect();
+            self.shards.iter().map(|entry| (entry.kind, entry.shard)).collect();
         keys.retain(|(kind, _)| {
             if kinds.contains(kind) {
                 // Only a working directory can tell that a shard is gone.
@@ -88,6 +88,7 @@ impl Previous<'_> {
                 self.keeps_other_server
             }
         });
+
         for kind in kinds {
             keys.extend(survey.shards(*kind).into_iter().chain([0]).map(|shard| (*kind, shard)));
         }
@@ -103,8 +104,8 @@ impl Previous<'_> {
     }
 }
 
-/// Begins a copy of every shard. A failed attempt is repeated with a longer pause, and the last one
-/// leaves out the shards that fail.
+/// Begins a copy of every shard. A failed attempt is retried with a longer pause, and the last one
+/// omits the shards that fail.
 pub(crate) async fn begin(
     cluster: &Cluster,
     mut survey: Survey,
@@ -112,13 +113,16 @@ pub(crate) async fn begin(
 ) -> Result<Snapshot, BackupError> {
     let [earlier @ .., last] = WRITE_PAUSES;
     for max_pause in earlier {
-        match (Attempt { cluster, previous, max_pause, is_last: false }).run(&survey).await {
+        let attempt = Attempt { cluster, previous, max_pause, is_last: false };
+        match attempt.run(&survey).await {
             Err(BackupError::Cluster(reason)) => tracing::info!(%reason, "the backup begins again"),
             result => return result,
         }
+
         sleep(ATTEMPT_GAP).await;
         survey = cluster.survey().await?;
     }
+
     Attempt { cluster, previous, max_pause: last, is_last: true }.run(&survey).await
 }
 
@@ -146,41 +150,65 @@ impl Attempt<'_> {
         let keys = self.shards(survey);
         let mut lacking = BTreeMap::new();
         let prepared = join_all(keys.iter().map(|key| self.prepare(survey, *key))).await;
-        let mut shards = self.sort_out(keys.iter().copied().zip(prepared), &mut lacking)?;
+        let mut shards = self.keep_successes(keys.iter().copied().zip(prepared), &mut lacking)?;
 
         let began = Instant::now();
-        let paused = join_all(shards.iter_mut().map(|shard| shard.pause(self.max_pause))).await;
+        let copies = self.copy_while_paused(&mut shards, began).await;
+        let pause = began.elapsed();
+
+        let copies = self.keep_successes(copies, &mut lacking)?;
+        if copies.is_empty() {
+            return Err(BackupError::Cluster(lacking.into_values().next().unwrap_or_default()));
+        }
+        self.check_no_shard_was_added(&keys).await?;
+
+        let time_ms =
+            survey.time_ms() + u64::try_from((began - surveyed_at).as_millis()).unwrap_or(0);
+        Ok(Snapshot { copies, lacking, time_ms, pause })
+    }
+
+    /// Pauses the writes of all shards, begins their copies, and resumes the writes.
+    async fn copy_while_paused(
+        &self,
+        shards: &mut [Prepared],
+        began: Instant,
+    ) -> Vec<(ShardKey, Result<ShardCopy, BackupError>)> {
+        let mut indexes =
+            join_all(shards.iter_mut().map(|shard| shard.pause(self.max_pause))).await;
+
+        // Unless this is the last attempt, one failure fails it all, so no copy needs to begin.
+        if !self.is_last
+            && let Some(failure) = indexes.iter().find(|index| index.is_err()).cloned()
+        {
+            indexes.fill(failure);
+        }
+
         // The copies must have begun before the pause of any shard ends by itself.
         let deadline = began + self.max_pause * 9 / 10;
-        let is_given_up = !self.is_last && paused.iter().any(Result::is_err);
-        let first_error =
-            paused.iter().find_map(|index| index.clone().err()).filter(|_| is_given_up);
-        let copies = shards.iter_mut().zip(paused).map(|(shard, index)| {
-            shard.begin_copy(first_error.clone().map_or(index, Err), deadline)
-        });
+        let copies =
+            shards.iter_mut().zip(indexes).map(|(shard, index)| shard.begin_copy(index, deadline));
         let copies = join_all(copies).await;
+
         // The writes are resumed also after an error.
         let confirmed = shards
             .iter()
             .zip(copies)
             .map(|(shard, copy)| async move { (shard.key, shard.resume(copy).await) });
-        let confirmed = join_all(confirmed).await;
-        let pause = began.elapsed();
+        join_all(confirmed).await
+    }
 
-        let copies = self.sort_out(confirmed, &mut lacking)?;
-        if copies.is_empty() {
-            return Err(BackupError::Cluster(lacking.into_values().next().unwrap_or_default()));
+    /// The copy of a directory may list a shard that was added between the survey and the pause.
+    async fn check_no_shard_was_added(
+        &self,
+        known: &BTreeSet<ShardKey>,
+    ) -> Result<(), BackupError> {
+        let survey = self.cluster.survey().await?;
+        for kind in [NodeKind::Queue, NodeKind::App] {
+            if survey.shards(kind).iter().any(|shard| !known.contains(&(kind, *shard))) {
+                return Err(BackupError::Cluster("a shard was added meanwhile".to_owned()));
+            }
         }
-        // The copy of a directory may list a shard that was added before the pause.
-        let after = self.cluster.survey().await?;
-        let is_added =
-            |kind| after.shards(kind).iter().any(|shard| !keys.contains(&(kind, *shard)));
-        if [NodeKind::Queue, NodeKind::App].into_iter().any(is_added) {
-            return Err(BackupError::Cluster("a shard was added meanwhile".to_owned()));
-        }
-        let time_ms =
-            survey.time_ms() + u64::try_from((began - surveyed_at).as_millis()).unwrap_or(0);
-        Ok(Snapshot { copies, lacking, time_ms, pause })
+        Ok(())
     }
 
     fn shards(&self, survey: &Survey) -> BTreeSet<ShardKey> {
@@ -188,8 +216,8 @@ impl Attempt<'_> {
         self.previous.next_shards(&kinds, survey)
     }
 
-    /// The successful results. In the last attempt, the others are added to `lacking`.
-    fn sort_out<T>(
+    /// The successful results. A failure is an error, except in the last attempt, which adds it to `lacking`.
+    fn keep_successes<T>(
         &self,
         results: impl IntoIterator<Item = (ShardKey, Result<T, BackupError>)>,
         lacking: &mut BTreeMap<ShardKey, String>,
@@ -207,22 +235,27 @@ impl Attempt<'_> {
         Ok(values)
     }
 
+    /// Chooses the source of a shard's copy, and connects to it and to the leader.
     async fn prepare(&self, survey: &Survey, key: ShardKey) -> Result<Prepared, BackupError> {
         let (kind, shard) = key;
         let name = shard_name(kind, shard);
         let (leader, replica) = survey
             .leader(kind, shard)
             .map_err(|reason| BackupError::Cluster(format!("{name}: {reason}")))?;
+
         // If all shards have leaders, a slow follower may be why the earlier attempts have failed.
-        let has_leader = |(kind, shard): &ShardKey| survey.leader(*kind, *shard).is_ok();
-        let preferred = if self.is_last && self.shards(survey).iter().all(has_leader) {
+        let prefers_leader = self.is_last
+            && self.shards(survey).iter().all(|(kind, shard)| survey.leader(*kind, *shard).is_ok());
+        let preferred = if prefers_leader {
             Some(leader.id)
         } else {
             self.previous.shard(key).map(|shard| shard.node)
         };
         let source = survey.source(kind, shard, preferred).unwrap_or(leader);
+
         let channel = self.cluster.connect(&source.address).await?;
-        wait_for_source(&channel, source, key, replica.committed_index).await?;
+        wait_for_source(&channel, source, kind, shard, replica.committed_index).await?;
+
         Ok(Prepared {
             key,
             name,
@@ -239,18 +272,21 @@ impl Attempt<'_> {
 async fn wait_for_source(
     channel: &Authorized,
     source: &SurveyedNode,
-    (kind, shard): ShardKey,
+    kind: NodeKind,
+    shard: u32,
     committed: u64,
 ) -> Result<(), BackupError> {
     let mut applied = 0;
     let mut advanced_at = Instant::now();
     loop {
         let status = status_on(channel.clone(), &source.address.grpc).await?;
-        let index =
-            status.shards.iter().find(|it| it.shard == shard).map_or(0, |it| it.applied_index);
+        let replica = status.shards.iter().find(|replica| replica.shard == shard);
+        let index = replica.map_or(0, |replica| replica.applied_index);
         if index >= committed {
             return Ok(());
-        } else if index > applied {
+        }
+
+        if index > applied {
             applied = index;
             advanced_at = Instant::now();
         } else if advanced_at.elapsed() > SOURCE_STALL_TIMEOUT {
@@ -268,8 +304,10 @@ impl Prepared {
     /// Pauses the writes, and returns the last index.
     async fn pause(&mut self, max_pause: Duration) -> Result<u64, BackupError> {
         let timeout_ms = u64::try_from(max_pause.as_millis()).unwrap_or(u64::MAX);
-        let call = self.leader.pause_writes(PauseWritesRequest { shard: self.key.1, timeout_ms });
-        let reply = timeout(max_pause / 2, call).await.map_err(|_| silent(&self.name))?;
+        let (_, shard) = self.key;
+        let call = self.leader.pause_writes(PauseWritesRequest { shard, timeout_ms });
+
+        let reply = timeout(max_pause / 2, call).await.map_err(|_elapsed| timed_out(&self.name))?;
         Ok(reply.map_err(|status| call_error(&self.name, &status))?.into_inner().index)
     }
 
@@ -280,19 +318,23 @@ impl Prepared {
         deadline: Instant,
     ) -> Result<(u64, Streaming<BackupPart>), BackupError> {
         let index = index?;
+        let (_, shard) = self.key;
         let request = BackupRequest {
-            shard: self.key.1,
+            shard,
             index,
             known: std::mem::take(&mut self.known),
             hash_only: false,
             format_version: FORMAT_VERSION.into(),
         };
+
         let begun = timeout_at(deadline, async {
             let mut parts = self.source.backup(request).await?.into_inner();
             Ok((parts.message().await?, parts))
         });
-        let begun: Result<_, tonic::Status> = begun.await.map_err(|_| silent(&self.name))?;
+        let begun: Result<_, tonic::Status> =
+            begun.await.map_err(|_elapsed| timed_out(&self.name))?;
         let (first, parts) = begun.map_err(|status| call_error(&self.name, &status))?;
+
         if first.is_none_or(|part| part.index != index || !part.file.is_empty()) {
             return Err(BackupError::Cluster(format!(
                 "{}: the copy did not begin at index {index}",
@@ -307,13 +349,14 @@ impl Prepared {
         &self,
         copy: Result<(u64, Streaming<BackupPart>), BackupError>,
     ) -> Result<ShardCopy, BackupError> {
+        let (_, shard) = self.key;
         let mut leader = self.leader.clone();
         let reply =
-            timeout(NODE_TIMEOUT, leader.resume_writes(ResumeWritesRequest { shard: self.key.1 }))
-                .await;
+            timeout(NODE_TIMEOUT, leader.resume_writes(ResumeWritesRequest { shard })).await;
+
         let (index, parts) = copy?;
         let reply = reply
-            .map_err(|_| silent(&self.name))?
+            .map_err(|_elapsed| timed_out(&self.name))?
             .map_err(|status| call_error(&self.name, &status))?;
         if reply.into_inner().index != index {
             let reason =

@@ -14,8 +14,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 use crate::error::BackupError;
-use crate::key::CREDENTIALS_ID;
-use crate::key::{BackupKey, BackupKeys};
+use crate::key::{BackupKey, BackupKeys, CREDENTIALS_ID};
 use crate::limits::{KEEPALIVE, NODE_TIMEOUT};
 
 /// How a node is reached.
@@ -45,8 +44,11 @@ impl Cluster {
     pub(crate) async fn connect(&self, address: &NodeAddress) -> Result<Authorized, BackupError> {
         let NodeAddress { kind, node, grpc } = address;
         let endpoint = Endpoint::from_shared(format!("http://{grpc}"))
-            .map_err(|_| {
-                BackupError::Invalid(format!("{grpc} is not an address; write HOST:PORT"))
+            .map_err(|error| {
+                BackupError::Invalid(format!(
+                    "{grpc} is not an address; write HOST:PORT ({})",
+                    root_cause(&error)
+                ))
             })?
             .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEPALIVE)
@@ -55,25 +57,30 @@ impl Cluster {
             Some(node) => self.connector.with_server_name(CertName::node(&kind.to_string(), *node)),
             None => self.connector.clone(),
         };
+
         let channel = match timeout(NODE_TIMEOUT, connector.connected(&endpoint)).await {
             Ok(Ok(channel)) => channel,
             Ok(Err(error)) => {
                 return Err(BackupError::Cluster(format!("{grpc}: {}", root_cause(&error))));
             }
-            Err(_) => return Err(silent(grpc)),
+            Err(_elapsed) => return Err(timed_out(grpc)),
         };
+
         // A payment node must not learn a key pair of the queue.
-        let credentials = self
-            .credentials
-            .as_ref()
-            .filter(|it| *kind == NodeKind::Queue || it.id() == CREDENTIALS_ID);
+        let credentials = match &self.credentials {
+            Some(credentials) if *kind == NodeKind::Queue || credentials.id() == CREDENTIALS_ID => {
+                Some(credentials)
+            }
+            _ => None,
+        };
         let credentials = CallCredentials::new(credentials, grpc, !connector.is_plain());
         Ok(InterceptedService::new(channel, credentials))
     }
 
     async fn status(&self, address: &NodeAddress) -> Result<StatusReply, BackupError> {
         let status = status_on(self.connect(address).await?, &address.grpc).await?;
-        if status.node.starts_with('a') != (address.kind == NodeKind::App) {
+        let is_app_node = status.node.starts_with('a');
+        if is_app_node != (address.kind == NodeKind::App) {
             let NodeAddress { kind, grpc, .. } = address;
             return Err(BackupError::Invalid(format!("{grpc} is not a node of the {kind} server")));
         }
@@ -85,9 +92,11 @@ impl Cluster {
         let mut survey = Survey::default();
         let mut asked = BTreeSet::new();
         let mut next = self.nodes.clone();
+
         while !next.is_empty() {
             next.retain(|address| asked.insert(address.grpc.clone()));
             let replies = join_all(next.iter().map(|address| self.status(address))).await;
+
             let mut members = Vec::new();
             for (address, reply) in next.into_iter().zip(replies) {
                 match reply {
@@ -101,12 +110,15 @@ impl Cluster {
                     Err(error) => return Err(error),
                 }
             }
-            members.retain(|it| {
-                it.node.is_some_and(|node| !survey.nodes.contains_key(&(it.kind, node)))
+
+            // The next round asks the members that have not responded yet.
+            members.retain(|member| {
+                member.node.is_some_and(|node| !survey.nodes.contains_key(&(member.kind, node)))
             });
             next = members;
         }
-        survey.drop_strangers();
+
+        survey.drop_other_clusters();
         survey.check()?;
         Ok(survey)
     }
@@ -114,7 +126,8 @@ impl Cluster {
 
 pub(crate) async fn status_on(channel: Authorized, grpc: &str) -> Result<StatusReply, BackupError> {
     let reply = timeout(NODE_TIMEOUT, AdminClient::new(channel).status(StatusRequest {})).await;
-    Ok(reply.map_err(|_| silent(grpc))?.map_err(|status| call_error(grpc, &status))?.into_inner())
+    let reply = reply.map_err(|_elapsed| timed_out(grpc))?;
+    Ok(reply.map_err(|status| call_error(grpc, &status))?.into_inner())
 }
 
 /// The error of a call about `subject`.
@@ -126,7 +139,8 @@ pub(crate) fn call_error(subject: &str, status: &Status) -> BackupError {
     }
 }
 
-pub(crate) fn silent(subject: &str) -> BackupError {
+/// The error of a call about `subject` that gets no answer.
+pub(crate) fn timed_out(subject: &str) -> BackupError {
     BackupError::Cluster(format!("{subject}: no answer in time"))
 }
 
@@ -157,6 +171,20 @@ pub(crate) struct SurveyedNode {
     status: StatusReply,
 }
 
+/// Why a shard has no leader that could pause its writes.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(crate) enum ShardUnavailable<'a> {
+    /// No node of its server responds. It has the failure of one of them, if any was asked.
+    #[error("{}", .0.unwrap_or("no node responds"))]
+    NoNode(Option<&'a str>),
+    #[error("it has no leader")]
+    NoLeader,
+    #[error("it has no majority")]
+    NoMajority,
+    #[error("it has halted")]
+    Halted,
+}
+
 /// The statuses of the nodes at about one moment.
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
@@ -177,7 +205,7 @@ impl Survey {
     }
 
     /// Forgets the nodes that have another cluster id than most.
-    fn drop_strangers(&mut self) {
+    fn drop_other_clusters(&mut self) {
         for kind in [NodeKind::Queue, NodeKind::App] {
             let ids: Vec<_> =
                 self.of(kind).map(|node| node.status.cluster_id).filter(|id| *id != 0).collect();
@@ -185,12 +213,15 @@ impl Survey {
                 .iter()
                 .copied()
                 .max_by_key(|id| ids.iter().filter(|other| *other == id).count());
-            self.nodes
-                .retain(|(of, _), node| *of != kind || Some(node.status.cluster_id) == common);
+
+            self.nodes.retain(|_, node| {
+                node.address.kind != kind || Some(node.status.cluster_id) == common
+            });
         }
     }
 
-    /// The queue identifies the cluster, so a backup that covers it needs one of its nodes.
+    /// Checks that enough nodes have responded, and that all have the format version of this build. The queue
+    /// identifies the cluster, so a backup that covers it needs one of its nodes.
     fn check(&self) -> Result<(), BackupError> {
         let lacks_queue = self.failures.contains_key(&NodeKind::Queue)
             && self.of(NodeKind::Queue).next().is_none();
@@ -202,17 +233,17 @@ impl Survey {
                 .map_or("the cluster is still starting", String::as_str);
             return Err(BackupError::Cluster(format!("no node responds: {reason}")));
         }
-        let mut others = self
-            .nodes
-            .values()
-            .filter_map(|node| Some((node, health::other_format_version(&node.status)?)));
-        others.next().map_or(Ok(()), |(node, found)| {
-            Err(BackupError::Invalid(format!(
-                "node {} has format version {found}, but this build writes backups of version \
-                 {FORMAT_VERSION}: use the tercet of the node's build",
-                node.status.node
-            )))
-        })
+
+        for node in self.nodes.values() {
+            if let Some(found) = health::other_format_version(&node.status) {
+                return Err(BackupError::Invalid(format!(
+                    "node {} has format version {found}, but this build writes backups of version \
+                     {FORMAT_VERSION}: use the tercet of the node's build",
+                    node.status.node
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// The id of the queue's cluster in hex, or that of the payment server in a backup of only that.
@@ -227,15 +258,18 @@ impl Survey {
 
     /// The feature level of each server that responds.
     pub(crate) fn feature_levels(&self) -> BTreeMap<NodeKind, u32> {
-        let level = |kind| {
+        let mut levels = BTreeMap::new();
+        for kind in [NodeKind::Queue, NodeKind::App] {
             let replicas = self.of(kind).flat_map(|node| &node.status.shards);
-            Some((kind, replicas.map(|it| it.feature_level).max()?))
-        };
-        [NodeKind::Queue, NodeKind::App].into_iter().filter_map(level).collect()
+            if let Some(level) = replicas.map(|replica| replica.feature_level).max() {
+                levels.insert(kind, level);
+            }
+        }
+        levels
     }
 
-    /// Whether the cluster waits for an operator, after a restore or a jump of its time.
-    pub(crate) fn is_held(&self) -> bool {
+    /// Whether the cluster waits for an operator, after a restore or a jump of its time. Users read "held".
+    pub(crate) fn awaits_operator(&self) -> bool {
         self.nodes
             .values()
             .flat_map(|node| &node.status.shards)
@@ -247,19 +281,25 @@ impl Survey {
         &self,
         keys: &'a BackupKeys,
     ) -> Result<&'a BackupKey, BackupError> {
-        let lacking = |key: &BackupKey| {
-            let mut statuses = self.nodes.values().map(|node| &node.status);
-            statuses
-                .find(|it| !it.backup_keys.is_empty() && !it.backup_keys.contains(&key.fingerprint))
-        };
-        keys.newest_first().find(|key| lacking(key).is_none()).ok_or_else(|| {
-            let status = keys.newest_first().find_map(lacking).cloned().unwrap_or_default();
-            BackupError::Invalid(format!(
-                "node {} has the backup key with the fingerprint {}, not this one; name the file of \
-                 that key with --backup-key. Unless the nodes have that flag, it is the cluster key",
-                status.node,
-                status.backup_keys.join(" or ")
-            ))
+        if let Some(key) = keys.newest_first().find(|key| self.node_without(key).is_none()) {
+            return Ok(key);
+        }
+
+        let status =
+            keys.newest_first().find_map(|key| self.node_without(key)).cloned().unwrap_or_default();
+        Err(BackupError::Invalid(format!(
+            "node {} has the backup key with the fingerprint {}, not this one; name the file of \
+             that key with --backup-key. Unless the nodes have that flag, it is the cluster key",
+            status.node,
+            status.backup_keys.join(" or ")
+        )))
+    }
+
+    /// The status of a node that has backup keys, but not this one.
+    fn node_without(&self, key: &BackupKey) -> Option<&StatusReply> {
+        let mut statuses = self.nodes.values().map(|node| &node.status);
+        statuses.find(|status| {
+            !status.backup_keys.is_empty() && !status.backup_keys.contains(&key.fingerprint)
         })
     }
 
@@ -278,7 +318,7 @@ impl Survey {
         shard: u32,
     ) -> impl Iterator<Item = (&SurveyedNode, &ShardStatus)> {
         self.of(kind).filter_map(move |node| {
-            Some((node, node.status.shards.iter().find(|it| it.shard == shard)?))
+            Some((node, node.status.shards.iter().find(|replica| replica.shard == shard)?))
         })
     }
 
@@ -287,24 +327,29 @@ impl Survey {
         &self,
         kind: NodeKind,
         shard: u32,
-    ) -> Result<(&SurveyedNode, &ShardStatus), &str> {
+    ) -> Result<(&SurveyedNode, &ShardStatus), ShardUnavailable<'_>> {
+        if self.of(kind).next().is_none() {
+            return Err(ShardUnavailable::NoNode(self.failures.get(&kind).map(String::as_str)));
+        }
+
         let leaders =
             self.replicas(kind, shard).filter(|(_, replica)| replica.role() == Role::Leader);
-        match leaders.max_by_key(|(_, replica)| replica.term) {
-            None if self.of(kind).next().is_none() => {
-                Err(self.failures.get(&kind).map_or("no node responds", String::as_str))
-            }
-            None => Err("it has no leader"),
-            Some((_, replica)) if replica.cut_off || replica.stalled => Err("it has no majority"),
-            Some((_, replica)) if !replica.halted.is_empty() => Err("it has halted"),
-            Some(leader) => Ok(leader),
+        let (node, replica) =
+            leaders.max_by_key(|(_, replica)| replica.term).ok_or(ShardUnavailable::NoLeader)?;
+        if replica.cut_off || replica.stalled {
+            return Err(ShardUnavailable::NoMajority);
         }
+        if !replica.halted.is_empty() {
+            return Err(ShardUnavailable::Halted);
+        }
+        Ok((node, replica))
     }
 
     /// The node that leads the lowest working shard of the queue server.
     pub(crate) fn first_leader(&self) -> Option<u64> {
         let mut shards = self.shards(NodeKind::Queue).into_iter();
-        shards.find_map(|shard| Some(self.leader(NodeKind::Queue, shard).ok()?.0.id))
+        let (node, _) = shards.find_map(|shard| self.leader(NodeKind::Queue, shard).ok())?;
+        Some(node.id)
     }
 
     /// The node to copy from. That of the previous backup is preferred, because most of its files are
@@ -320,13 +365,12 @@ impl Survey {
                 && !replica.cut_off
                 && replica.halted.is_empty()
         });
+
         let best = usable.min_by_key(|(node, replica)| {
-            // A damaged replica will do if an earlier backup has the damaged file.
-            (
-                !replica.repairing.is_empty(),
-                Some(node.id) != previous,
-                replica.role() == Role::Leader,
-            )
+            // A damaged replica comes last. It is still enough if an earlier backup has the damaged file.
+            let is_damaged = !replica.repairing.is_empty();
+            let is_new_source = Some(node.id) != previous;
+            (is_damaged, is_new_source, replica.role() == Role::Leader)
         });
         best.map(|(node, _)| node)
     }

@@ -23,7 +23,7 @@ use object_store::{ObjectStore, ObjectStoreExt as _, PutMode, RetryConfig};
 use tokio::time::timeout;
 
 use crate::bucket::settings_from_env;
-use crate::error::BackupError;
+use crate::error::{BackupError, NameError};
 use crate::http::Connector;
 use crate::limits::{
     MAX_HEADER_BYTES, MAX_OBJECT_BYTES, OPERATION_TIMEOUT, REQUEST_RETRIES, REQUEST_TIMEOUT,
@@ -55,39 +55,42 @@ pub enum Location {
 }
 
 impl Location {
-    /// Parses the target of a server. Errors: it is a relative path, which would be on the node's own
-    /// disk, or the `AWS_` variables are invalid.
-    pub fn parse_shared(text: &str) -> Result<Self, String> {
-        match text.parse()? {
-            Self::Directory(path) if path.is_relative() => {
-                Err("expected s3://BUCKET/PREFIX, or the absolute path of a directory".to_owned())
+    /// Parses the target of a server, which all nodes must reach. Errors: `RelativePath`, `Settings`, and those
+    /// of [`Self::from_str`].
+    pub fn parse_shared(text: &str) -> Result<Self, NameError> {
+        let location: Self = text.parse()?;
+        match &location {
+            Self::Directory(path) if path.is_relative() => return Err(NameError::RelativePath),
+            Self::Directory(_) => {}
+            Self::Bucket { .. } => {
+                settings_from_env()?;
             }
-            bucket @ Self::Bucket { .. } => settings_from_env().map(|_| bucket),
-            directory @ Self::Directory(_) => Ok(directory),
         }
+        Ok(location)
     }
 }
 
 impl FromStr for Location {
-    type Err = String;
+    type Err = NameError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        const HELP: &str = "expected s3://BUCKET/PREFIX, or a directory";
+    /// Errors: `Malformed`, `Prefix`.
+    fn from_str(text: &str) -> Result<Self, NameError> {
         let Some((scheme, rest)) = text.split_once("://") else {
             // A mistyped bucket must not become a local folder.
             let lowercase = text.to_ascii_lowercase();
-            let is_valid =
-                !text.is_empty() && !lowercase.starts_with("s3:") && !lowercase.starts_with("s3//");
-            return is_valid.then(|| Self::Directory(text.into())).ok_or_else(|| HELP.to_owned());
+            if text.is_empty() || lowercase.starts_with("s3:") || lowercase.starts_with("s3//") {
+                return Err(NameError::Malformed);
+            }
+            return Ok(Self::Directory(text.into()));
         };
+
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let is_name =
             bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
         if scheme != "s3" || bucket.is_empty() || !is_name {
-            return Err(HELP.to_owned());
+            return Err(NameError::Malformed);
         }
-        let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
-        Ok(Self::Bucket { bucket: bucket.to_owned(), prefix: prefix.into() })
+        Ok(Self::Bucket { bucket: bucket.to_owned(), prefix: Path::parse(prefix)?.into() })
     }
 }
 
@@ -113,7 +116,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// Opens a target. A directory must exist. A bucket is not contacted yet.
+    /// Opens a target. A directory must exist. A bucket is not contacted yet. Errors: `Target`.
     pub fn open(location: &Location) -> Result<Self, BackupError> {
         Ok(Self {
             store: open_store(location, REQUEST_RETRIES, REQUEST_TIMEOUT)?,
@@ -123,8 +126,8 @@ impl Target {
         })
     }
 
-    /// The same target, whose requests outlast an outage of minutes. It is for the middle of a transfer.
-    /// The first requests give up soon, so that a wrong setting shows at once.
+    /// The same target, with retries that outlast an outage of minutes, for use during a transfer. The first
+    /// requests are retried only briefly, so that a wrong setting shows at once.
     pub(crate) fn patient(&self) -> Self {
         Self {
             store: Arc::clone(&self.patient_store),
@@ -136,26 +139,28 @@ impl Target {
     /// As [`Self::open`], but creates a missing directory.
     pub fn create(location: &Location) -> Result<Self, BackupError> {
         if let Location::Directory(path) = location {
-            std::fs::create_dir_all(path).map_err(|error| BackupError::Target {
-                target: location.to_string(),
-                reason: error.to_string(),
-            })?;
+            std::fs::create_dir_all(path).map_err(|error| target_error(location, &error))?;
         }
         Self::open(location)
     }
 
     /// The numbers of its backups, the oldest first.
+    ///
+    /// Errors: `Target`; `Invalid` or `OtherFormatVersion` if it is a backup with an earlier layout.
     pub async fn numbers(&self) -> Result<Vec<u64>, BackupError> {
         let mut numbers = Vec::new();
         self.list("backups", |path| numbers.extend(number_in(path))).await?;
         if numbers.is_empty() {
             self.check_old_format().await?;
         }
+
         numbers.sort_unstable();
         Ok(numbers)
     }
 
     /// The header of a backup. It needs no key, and so it is not verified.
+    ///
+    /// Errors: `Target`, `Damaged`, `OtherFormatVersion`.
     pub async fn header(&self, number: u64) -> Result<Header, BackupError> {
         let path = manifest_path(number);
         let bytes = self
@@ -248,7 +253,7 @@ impl Target {
         operation: impl Future<Output = object_store::Result<T>>,
     ) -> Result<T, BackupError> {
         let operation = timeout(self.timeout, AssertUnwindSafe(operation).catch_unwind());
-        let mut reason = match operation.await {
+        let reason = match operation.await {
             Ok(Ok(Ok(value))) => return Ok(value),
             Ok(Ok(Err(object_store::Error::NotFound { .. }))) => {
                 return Err(self.damaged(path, "it is missing"));
@@ -256,13 +261,14 @@ impl Target {
             Ok(Ok(Err(object_store::Error::AlreadyExists { .. }))) => {
                 return Err(BackupError::Overtaken(self.to_string()));
             }
+            Ok(Ok(Err(error))) if lacks_credentials(&error) => {
+                format!("{error}; outside EC2, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+            }
             Ok(Ok(Err(error))) => error.to_string(),
             Ok(Err(_panic)) => "the request cannot be built; check the AWS_ variables".to_owned(),
-            Err(_) => format!("no answer about {path} within {} s", self.timeout.as_secs()),
+            Err(_elapsed) => format!("no answer about {path} within {} s", self.timeout.as_secs()),
         };
-        if reason.contains(METADATA_HOST) {
-            reason.push_str("; outside EC2, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
-        }
+
         Err(BackupError::Target { target: self.to_string(), reason })
     }
 
@@ -272,6 +278,7 @@ impl Target {
             Err(BackupError::Damaged { .. }) => return Ok(()),
             result => result?,
         };
+
         let manifest: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
         let version =
             manifest["format"].as_str().and_then(|text| text.strip_prefix("tercet-backup-"));
@@ -290,25 +297,31 @@ fn open_store(
     max_retries: usize,
     retry_timeout: Duration,
 ) -> Result<Arc<dyn ObjectStore>, BackupError> {
-    let failed = |reason: String| BackupError::Target { target: location.to_string(), reason };
     match location {
         Location::Bucket { bucket, prefix } => {
             let retries = RetryConfig { max_retries, retry_timeout, ..RetryConfig::default() };
-            let builder =
-                settings_from_env().map_err(failed)?.with_bucket_name(bucket).with_retry(retries);
-            let store = builder.with_http_connector(Connector).build();
-            let store = store.map_err(|error| failed(error.to_string()))?;
+            let store = settings_from_env()
+                .map_err(|error| target_error(location, &error))?
+                .with_bucket_name(bucket)
+                .with_retry(retries)
+                .with_http_connector(Connector)
+                .build()
+                .map_err(|error| target_error(location, &error))?;
 
-            let prefix = Path::parse(prefix).map_err(|error| failed(error.to_string()))?;
+            let prefix = Path::parse(prefix).map_err(|error| target_error(location, &error))?;
             Ok(Arc::new(PrefixStore::new(store, prefix)))
         }
         Location::Directory(path) => {
-            std::fs::read_dir(path).map_err(|error| failed(error.to_string()))?;
-            let store = LocalFileSystem::new_with_prefix(path);
-            let store = store.map_err(|error| failed(error.to_string()))?;
+            std::fs::read_dir(path).map_err(|error| target_error(location, &error))?;
+            let store = LocalFileSystem::new_with_prefix(path)
+                .map_err(|error| target_error(location, &error))?;
             Ok(Arc::new(store.with_fsync(true).with_automatic_cleanup(true)))
         }
     }
+}
+
+fn target_error(location: &Location, cause: &dyn fmt::Display) -> BackupError {
+    BackupError::Target { target: location.to_string(), reason: cause.to_string() }
 }
 
 impl fmt::Display for Target {
@@ -320,4 +333,10 @@ impl fmt::Display for Target {
 /// The number of the backup that has written the object at `path`.
 pub(crate) fn number_in(path: &str) -> Option<u64> {
     path.split('/').nth(1)?.parse().ok()
+}
+
+/// Whether a request has failed while it asked EC2 for credentials. `object_store` has no kind of
+/// error for that, and only its text names the host.
+fn lacks_credentials(error: &object_store::Error) -> bool {
+    error.to_string().contains(METADATA_HOST)
 }

@@ -178,7 +178,7 @@ fn a_cluster_is_held_after_a_jump_of_its_time_and_after_a_restore() {
             NodeAddress { kind: NodeKind::Queue, node: Some(1), grpc: String::new() },
             StatusReply { node: "1".to_owned(), shards, ..StatusReply::default() },
         );
-        assert_eq!(survey.is_held(), expected);
+        assert_eq!(survey.awaits_operator(), expected);
     }
 }
 
@@ -331,7 +331,8 @@ fn a_target_is_a_bucket_or_a_directory() {
 #[test]
 fn a_node_does_not_choose_the_latest_backup_by_itself() {
     assert!(BackupName::parse_fixed("s3://bucket/a@7").is_ok());
-    let error = BackupName::parse_fixed("s3://bucket/a@latest").expect_err("it can change");
+    let error =
+        BackupName::parse_fixed("s3://bucket/a@latest").expect_err("it can change").to_string();
     assert!(error.contains("tercet backup list s3://bucket/a"), "{error}");
 }
 

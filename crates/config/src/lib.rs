@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::fmt::Display;
+use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::process::ExitCode;
 use std::sync::OnceLock;
@@ -23,12 +25,15 @@ static IN_EFFECT: OnceLock<BTreeMap<String, String>> = OnceLock::new();
 /// Why the settings cannot be used.
 #[derive(Debug, thiserror::Error)]
 enum ConfigError {
-    #[error("{file}: {reason}")]
-    File { file: String, reason: String },
+    #[error("{file}: {problem}")]
+    File { file: String, problem: FileProblem },
     #[error("node {0} is not among the members; add --member {0}=HOST:PORT")]
-    NotMember(String),
-    #[error("cannot resolve {0}, the address of this node; name the one to listen on with --grpc")]
-    Unresolved(String),
+    NotMember(u64),
+    #[error(
+        "cannot resolve {address}, the address of this node; name the one to listen on with --grpc \
+         ({cause})"
+    )]
+    Unresolved { address: String, cause: io::Error },
     #[error(
         "{0}, the address of this node, resolves to loopback; name the one to listen on with --grpc"
     )]
@@ -37,6 +42,21 @@ enum ConfigError {
         "the gRPC port plus {HTTP_PORT_OFFSET} is not a port; name the HTTP address with --http"
     )]
     NoHttpPort,
+}
+
+/// What is wrong with the file of settings.
+#[derive(Debug, thiserror::Error)]
+enum FileProblem {
+    #[error(transparent)]
+    Unreadable(#[from] io::Error),
+    #[error(transparent)]
+    Syntax(#[from] toml::de::Error),
+    #[error("unknown setting {0:?}; see --help")]
+    UnknownSetting(String),
+    #[error("{0} is not a switch")]
+    NotSwitch(String),
+    #[error("{0} takes one value")]
+    NotList(String),
 }
 
 /// A member is not written as `ID=HOST:PORT`.
@@ -53,32 +73,45 @@ pub fn command<C: Parser>() -> Command {
     let file = Arg::new("config").long("config").value_name("FILE").help(
         "TOML file with settings, named as these flags. The environment and flags override it",
     );
-    C::command().arg(file).mut_args(|arg| {
-        let name = arg.get_long().unwrap_or_default().replace('-', "_").to_uppercase();
-        let variable = format!("TERCET_{name}");
-        // An empty variable counts as absent. Only in a variable does a comma separate values.
-        let value = std::env::var_os(&variable);
-        let is_list = value.is_some() && matches!(arg.get_action(), ArgAction::Append);
-        let has_default = ["grpc", "http"].contains(&arg.get_id().as_str());
-        let is_required = arg.is_required_set() && !has_default;
-        let arg = arg.required(is_required);
-        if value.is_some_and(|value| value.is_empty()) {
-            return arg;
-        }
-        arg.env(variable).hide_env_values(true).value_delimiter(is_list.then_some(','))
-    })
+    C::command().arg(file).mut_args(|arg| with_variable(with_optional_address(arg)))
+}
+
+/// Makes `--grpc` and `--http` optional, because [`default_addresses`] can supply them.
+fn with_optional_address(arg: Arg) -> Arg {
+    let has_default = ["grpc", "http"].contains(&arg.get_id().as_str());
+    if has_default { arg.required(false) } else { arg }
+}
+
+/// Lets the variable `TERCET_<FLAG>` set a flag. An empty variable counts as absent.
+fn with_variable(arg: Arg) -> Arg {
+    let name = arg.get_long().unwrap_or_default().replace('-', "_").to_uppercase();
+    let variable = format!("TERCET_{name}");
+    let value = std::env::var_os(&variable);
+    if value.as_ref().is_some_and(|value| value.is_empty()) {
+        return arg;
+    }
+
+    // Only in a variable does a comma separate values.
+    let is_list = value.is_some() && matches!(arg.get_action(), ArgAction::Append);
+    let delimiter = if is_list { Some(',') } else { None };
+    arg.env(variable).hide_env_values(true).value_delimiter(delimiter)
 }
 
 /// Reads the settings. `program` is the name for help texts, and `flags` are the arguments after it.
+///
+/// Errors: a flag, a variable or the file is invalid, or no address to listen on can be derived.
 pub fn parse<C: Parser>(
     program: &str,
     flags: impl IntoIterator<Item = OsString>,
 ) -> Result<C, clap::Error> {
     let mut command = command::<C>().bin_name(program).no_binary_name(true);
     let mut flags: Vec<OsString> = flags.into_iter().collect();
+
+    // The first pass ignores errors, because the file may supply required settings.
     let given = command.clone().ignore_errors(true).try_get_matches_from(&flags)?;
     let from_file = file_flags(&command, &given);
     flags.extend(from_file.map_err(|error| command.error(ErrorKind::InvalidValue, error))?);
+
     let addresses = default_addresses(&command.try_get_matches_from_mut(&flags)?);
     flags.extend(addresses.map_err(|error| command.error(ErrorKind::InvalidValue, error))?);
 
@@ -89,14 +122,15 @@ pub fn parse<C: Parser>(
 
 /// Ends a run with `--check`. Call it before any file is created, because root runs the check.
 #[must_use]
-pub fn report_check(problem: Option<String>) -> ExitCode {
-    match problem {
-        Some(problem) => clap::Error::raw(ErrorKind::InvalidValue, problem + "\n").exit(),
-        None => ExitCode::SUCCESS,
+pub fn report_check(result: Result<(), impl Display>) -> ExitCode {
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => clap::Error::raw(ErrorKind::InvalidValue, format!("{error}\n")).exit(),
     }
 }
 
-/// The settings that this process has read with [`parse`], by the names of their flags, with the defaults.
+/// The settings that this process has read with [`parse`], including defaults, by the names of their
+/// flags.
 #[must_use]
 pub fn settings_in_effect() -> BTreeMap<String, String> {
     IN_EFFECT.get().cloned().unwrap_or_default()
@@ -114,27 +148,37 @@ fn values_of(command: &Command, matches: &ArgMatches) -> BTreeMap<String, String
 /// The settings of the file as flags, except those that are in `given`.
 fn file_flags(command: &Command, given: &ArgMatches) -> Result<Vec<OsString>, ConfigError> {
     let Some(file) = given.get_one::<String>("config") else { return Ok(Vec::new()) };
-    let invalid = |reason: String| ConfigError::File { file: file.clone(), reason };
-    let text = std::fs::read_to_string(file).map_err(|error| invalid(error.to_string()))?;
-    let table = text.parse::<Table>().map_err(|error| invalid(error.to_string()))?;
+    read_flags(file, command, given)
+        .map_err(|problem| ConfigError::File { file: file.clone(), problem })
+}
+
+fn read_flags(
+    file: &str,
+    command: &Command,
+    given: &ArgMatches,
+) -> Result<Vec<OsString>, FileProblem> {
+    let table: Table = std::fs::read_to_string(file)?.parse()?;
+
     let mut flags = Vec::new();
     for (key, value) in table {
         let arg =
             command.get_arguments().find(|arg| arg.get_long() == Some(&key) && key != "config");
-        let arg = arg.ok_or_else(|| invalid(format!("unknown setting {key:?}; see --help")))?;
+        let Some(arg) = arg else { return Err(FileProblem::UnknownSetting(key)) };
+
+        // The command line and the environment take precedence.
         let source = given.value_source(arg.get_id().as_str());
         if source.is_some_and(|source| source != ValueSource::DefaultValue) {
             continue;
         }
+
         let is_list = matches!(arg.get_action(), ArgAction::Append);
         match value {
-            Value::Boolean(is_set) if !arg.get_action().takes_values() => {
-                flags.extend(is_set.then(|| format!("--{key}").into()));
+            Value::Boolean(_) if arg.get_action().takes_values() => {
+                return Err(FileProblem::NotSwitch(key));
             }
-            Value::Boolean(_) => return Err(invalid(format!("{key} is not a switch"))),
-            Value::Array(_) | Value::Table(_) if !is_list => {
-                return Err(invalid(format!("{key} takes one value")));
-            }
+            Value::Boolean(true) => flags.push(format!("--{key}").into()),
+            Value::Boolean(false) => {}
+            Value::Array(_) | Value::Table(_) if !is_list => return Err(FileProblem::NotList(key)),
             value => flags.extend(texts(value).iter().map(|text| format!("--{key}={text}").into())),
         }
     }
@@ -150,10 +194,10 @@ fn texts(value: Value) -> Vec<String> {
         Value::Boolean(is_set) => vec![is_set.to_string()],
         Value::Datetime(time) => vec![time.to_string()],
         Value::Array(values) => values.into_iter().flat_map(texts).collect(),
-        Value::Table(table) => {
-            let entry = |(key, value)| format!("{key}={}", texts(value).join(","));
-            table.into_iter().map(entry).collect()
-        }
+        Value::Table(table) => table
+            .into_iter()
+            .map(|(key, value)| format!("{key}={}", texts(value).join(",")))
+            .collect(),
     }
 }
 
@@ -163,22 +207,11 @@ fn default_addresses(given: &ArgMatches) -> Result<Vec<OsString>, ConfigError> {
     let mut address = if let Some(grpc) = given.get_one::<SocketAddr>("grpc") {
         *grpc
     } else {
-        let node = given.get_one::<u64>("node").copied().unwrap_or_default();
-        let mut members = given.get_many::<(u64, String)>("members").into_iter().flatten();
-        let own = members.find(|(member, _)| *member == node);
-        let (_, own) = own.ok_or_else(|| ConfigError::NotMember(node.to_string()))?;
-        let resolved = own.to_socket_addrs().ok().and_then(|mut addresses| addresses.next());
-        let grpc = resolved.ok_or_else(|| ConfigError::Unresolved(own.clone()))?;
-        // On Debian the name of a host often resolves to 127.0.1.1, which no other node reaches.
-        if grpc.ip().is_loopback()
-            && own.parse::<SocketAddr>().is_err()
-            && !own.starts_with("localhost:")
-        {
-            return Err(ConfigError::Loopback(own.clone()));
-        }
+        let grpc = own_member_address(given)?;
         flags.push(format!("--grpc={grpc}").into());
         grpc
     };
+
     if !given.contains_id("http") {
         // With port 0 the system chooses both ports.
         if address.port() != 0 {
@@ -190,13 +223,33 @@ fn default_addresses(given: &ArgMatches) -> Result<Vec<OsString>, ConfigError> {
     Ok(flags)
 }
 
+/// Resolves the address that this node has among the members.
+fn own_member_address(given: &ArgMatches) -> Result<SocketAddr, ConfigError> {
+    let node = given.get_one::<u64>("node").copied().unwrap_or_default();
+    let mut members = given.get_many::<(u64, String)>("members").into_iter().flatten();
+    let (_, own) =
+        members.find(|(member, _)| *member == node).ok_or(ConfigError::NotMember(node))?;
+
+    let resolved =
+        resolve(own).map_err(|cause| ConfigError::Unresolved { address: own.clone(), cause })?;
+
+    // On Debian the name of a host often resolves to 127.0.1.1, which no other node reaches.
+    let is_host_name = own.parse::<SocketAddr>().is_err() && !own.starts_with("localhost:");
+    if is_host_name && resolved.ip().is_loopback() {
+        return Err(ConfigError::Loopback(own.clone()));
+    }
+    Ok(resolved)
+}
+
+fn resolve(address: &str) -> io::Result<SocketAddr> {
+    address.to_socket_addrs()?.next().ok_or_else(|| io::ErrorKind::NotFound.into())
+}
+
 /// Parses `ID=HOST:PORT`. A host name is resolved for each connection, so its IP address may change.
 pub fn parse_member(text: &str) -> Result<(u64, String), MemberSyntaxError> {
     let (id, address) = text.split_once('=').ok_or(MemberSyntaxError)?;
     let id = id.parse::<u64>().ok().filter(|id| *id > 0).ok_or(MemberSyntaxError)?;
-    let is_host_name = |host: &str| {
-        !host.is_empty() && host.bytes().all(|c| c.is_ascii_alphanumeric() || b".-".contains(&c))
-    };
+
     let has_host_name = address
         .rsplit_once(':')
         .is_some_and(|(host, port)| is_host_name(host) && port.parse::<u16>().is_ok());
@@ -204,6 +257,11 @@ pub fn parse_member(text: &str) -> Result<(u64, String), MemberSyntaxError> {
         return Err(MemberSyntaxError);
     }
     Ok((id, address.to_owned()))
+}
+
+fn is_host_name(host: &str) -> bool {
+    !host.is_empty()
+        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
 }
 
 #[cfg(test)]

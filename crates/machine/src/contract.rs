@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::ids::{FeatureLevel, LogIndex, ShardId, TimestampMs};
 use crate::key::{DenseKeyRange, Key};
 use crate::layout::{DecodeError, Layout};
+use crate::outbox::RecordRejection;
 use crate::recovery::Resumption;
 use crate::rows::{RowSource, Rows, StoreFailure};
 
@@ -30,7 +31,7 @@ pub struct Context {
     pub feature_level: FeatureLevel,
 }
 
-/// Something that the time of a shard does besides passing.
+/// A discontinuity in the time of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeEvent {
     /// The time has jumped far ahead, and nobody knows whether so much time has passed. Work that
@@ -39,7 +40,7 @@ pub enum TimeEvent {
         /// The time after the jump.
         to: TimestampMs,
     },
-    /// An operator has accepted the present time as the true one.
+    /// An operator has accepted the current time as the true one.
     Accepted {
         /// How far the time was set back for that. Often 0.
         set_back_ms: u64,
@@ -72,6 +73,7 @@ impl LoadError {
     #[must_use]
     pub fn row(key: &[u8], error: DecodeError) -> Self {
         use core::fmt::Write as _;
+
         let mut hex = String::new();
         for byte in key {
             // Writing to a String cannot fail.
@@ -119,7 +121,7 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// does not decode halts the shard, as a command does.
     type Record: Layout;
 
-    /// The key range that holds most of the rows, if its keys are numbered consecutively. The store
+    /// The key range that contains most of the rows, if its keys are numbered consecutively. The store
     /// packs the rows of this range.
     ///
     /// Invariant: this never changes. It decides how rows are stored, so existing rows would not be
@@ -133,9 +135,9 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// Whether a recovered shard is read-only until [`crate::SystemCommand::Unlock`].
     const IS_CHECKED_AFTER_RECOVERY: bool = false;
 
-    /// Whether the timers of a restored shard run before it is released. The machine must then hold
-    /// back by itself what cannot be undone.
-    const RUNS_TIMERS_WHILE_HELD: bool = false;
+    /// Whether the timers of a restored shard run before it is activated. The machine must then itself
+    /// delay what cannot be undone.
+    const RUNS_TIMERS_BEFORE_ACTIVATION: bool = false;
 
     /// Whether a read-only shard accepts `command`, because it repairs what a recovery has lost.
     fn is_repair(command: &Self::Command) -> bool {
@@ -150,7 +152,7 @@ pub trait Machine: Sized + Send + Sync + 'static {
         FeatureLevel::FIRST
     }
 
-    /// Loads the state machine from its rows.
+    /// Loads the state machine from its rows. Errors: the store failed, or a row does not decode.
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError>;
 
     /// Declares the rows that `command` may read. They are read from the store with one call for
@@ -174,7 +176,7 @@ pub trait Machine: Sized + Send + Sync + 'static {
     fn save(&mut self, rows: &mut Rows);
 
     /// Whether nobody waits for an outbox record of this machine. Its delivery and its acknowledgement
-    /// are then put off for a moment, to share the log entries of other commands.
+    /// are then delayed for a moment, to be batched into the log entries of other commands.
     #[must_use]
     fn can_defer(record: &Bytes) -> bool {
         let _ = record;
@@ -195,14 +197,16 @@ pub trait Machine: Sized + Send + Sync + 'static {
         source: ShardId,
         record: Self::Record,
         rows: &mut Rows,
-    ) -> Result<(), String> {
+    ) -> Result<(), RecordRejection> {
         let _ = (context, source, record, rows);
-        Err("this state machine accepts no records".to_owned())
+        Err("this state machine accepts no records".into())
     }
 
     /// Returns a command that handles timers that have expired at `now`, or `None` if there are
     /// none. One command covers a limited number of timers. Only the leader calls this, and
     /// proposes the command. `apply` checks the timers again at the time of the entry.
+    ///
+    /// Errors: the store failed.
     fn due(
         &self,
         rows: &dyn RowSource,
@@ -212,30 +216,33 @@ pub trait Machine: Sized + Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Adapts the state to an event of the time. It may write rows, but can read none.
+    /// Adapts the state to a [`TimeEvent`]. It may write rows, but can read none.
     fn handle_time_event(&mut self, context: &Context, event: TimeEvent, rows: &mut Rows) {
         let _ = (context, event, rows);
     }
 
-    /// Whether some work waits since a [`TimeEvent::Jumped`].
-    fn is_held(&self) -> bool {
+    /// Whether expiry and overdue schedules are suspended since a [`TimeEvent::Jumped`].
+    fn is_expiry_suspended(&self) -> bool {
         false
     }
 
     /// Continues from a copy, before the first new command. It may write rows, but can read none.
     ///
-    /// Clients may still hold ids from entries that the copy lacks. Nothing new may get one of them.
-    fn resume(&mut self, context: &Context, resumption: Resumption, rows: &mut Rows) {
+    /// Clients may still have ids from entries that the copy lacks. Nothing new may get one of them.
+    fn continue_from_copy(&mut self, context: &Context, resumption: Resumption, rows: &mut Rows) {
         let _ = (context, resumption, rows);
     }
 
-    /// Ends the hold of a restored shard. It may write rows, but can read none.
-    fn release(&mut self, context: &Context, rows: &mut Rows) {
+    /// Ends the suspension of a restored shard, for the command `tercet cluster release`. It may write rows,
+    /// but can read none.
+    fn activate(&mut self, context: &Context, rows: &mut Rows) {
         let _ = (context, rows);
     }
 
-    /// What a restored shard would do by itself if it were released at `now`, in lines for an operator.
-    fn describe_release(
+    /// What a restored shard would do by itself if its suspension ended at `now`, in lines for an operator.
+    ///
+    /// Errors: the store failed.
+    fn describe_activation(
         &self,
         rows: &dyn RowSource,
         now: TimestampMs,

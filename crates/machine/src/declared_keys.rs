@@ -15,6 +15,8 @@
 
 use std::cell::Cell;
 
+use crate::count::Count as _;
+
 /// How many of the next declared keys are compared. It is more than one, because a rejected command
 /// skips some of the keys that it declared.
 const LOOKAHEAD: usize = 3;
@@ -40,15 +42,17 @@ impl DeclaredKeys {
     /// which `is_wanted` is true. The next search begins after that key.
     pub(crate) fn find_next(&self, is_wanted: impl Fn(usize) -> bool) -> Option<usize> {
         let next = self.next.get();
-        let candidates = self.positions.get(next..)?.iter().take(LOOKAHEAD).zip(next..);
-        let mut candidates = candidates
-            .filter_map(|(position, index)| Some((usize::try_from(*position).ok()?, index)));
-        if let Some((position, index)) = candidates.find(|(position, _)| is_wanted(*position)) {
-            self.next.set(index.saturating_add(1));
-            self.misses.set(0);
-            return Some(position);
+        let candidates = self.positions.get(next..)?.iter().take(LOOKAHEAD);
+        for (&position, index) in candidates.zip(next..) {
+            let position = position as usize;
+            if is_wanted(position) {
+                self.next.set(index.plus(1));
+                self.misses.set(0);
+                return Some(position);
+            }
         }
-        self.misses.set(self.misses.get().saturating_add(1));
+
+        self.misses.set(self.misses.get().plus(1));
         if self.misses.get() >= MAX_MISSES {
             self.next.set(usize::MAX);
         }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use crate::Layout;
 use crate::Tagged;
+use crate::count::Count as _;
 use crate::ids::{Destination, FeatureLevel, OutboxStream, ShardId, TimestampMs};
 use crate::layout::{DecodeError, Reader, Writer};
 use crate::limits::{ENTRY_SOFT_LIMIT_BYTES, MAX_COMMANDS_PER_ENTRY, MAX_OUTBOX_BATCH_RECORDS};
@@ -89,38 +90,48 @@ pub enum SystemCommand {
     #[bilrost(tag(0), message)]
     OpenSession {
         /// Random bits from the leader, so that other callers cannot guess the id. Not 0.
+        #[bilrost(1)]
         id: u64,
         /// The caller that can use the session.
+        #[bilrost(2)]
         owner: u64,
     },
     /// Delivers records from the outbox of another shard. The reply is a [`crate::DeliveryReply`].
     #[bilrost(tag(1), message)]
     Deliver {
         /// The shard that sends the records.
+        #[bilrost(1)]
         source: ShardId,
         /// The stream to which the records belong.
+        #[bilrost(2)]
         stream: OutboxStream,
         /// The outbox incarnation of the source, which rises each time that the source is
         /// recovered. If it is lower than in an earlier delivery, the records are rejected. If it is
         /// higher, they are new, whatever their numbers.
+        #[bilrost(3)]
         incarnation: u64,
         /// Sequence number of the first record.
+        #[bilrost(4)]
         first: u64,
         /// Consecutive records.
+        #[bilrost(5)]
         records: Vec<Bytes>,
     },
     /// Deletes the outbox records that `target` has applied.
     #[bilrost(tag(2), message)]
     Acknowledge {
         /// The target of the records.
+        #[bilrost(1)]
         target: Destination,
         /// Sequence number of the last applied record.
+        #[bilrost(2)]
         upto: u64,
     },
     /// Raises the shard's feature level to that of the cluster, which all nodes support.
     #[bilrost(tag(3), message)]
     SetFeatureLevel {
         /// The new level.
+        #[bilrost(1)]
         level: FeatureLevel,
     },
     /// Adds shards to the [`crate::Topology`], unless another command has added `first` already.
@@ -128,64 +139,84 @@ pub enum SystemCommand {
     #[bilrost(tag(4), message)]
     AddUnits {
         /// The first new shard.
+        #[bilrost(1)]
         first: ShardId,
         /// The same for all units of a cluster.
+        #[bilrost(2)]
         shards_per_unit: u32,
         /// The new units.
+        #[bilrost(3)]
         units: Vec<Unit>,
     },
     /// Records the zone of a node in the [`crate::Topology`].
     #[bilrost(tag(5), message)]
     SetZone {
         /// The node.
+        #[bilrost(1)]
         node: u64,
         /// Empty for a node without a zone, or one that has left.
+        #[bilrost(2)]
         zone: String,
     },
     /// Only records the time of its entry. It shows that an idle shard was running then.
     #[bilrost(tag(6), message)]
     KeepAlive {},
-    /// See [`crate::TimeEvent::Jumped`].
+    /// Suspends expiry after a jump of the time; see [`crate::TimeEvent::Jumped`].
     #[bilrost(tag(7), message)]
-    HoldExpiry {
+    SuspendExpiry {
         /// The time after the jump.
+        #[bilrost(1)]
         time: TimestampMs,
     },
     /// See [`crate::TimeEvent::Accepted`]. It does nothing unless `epoch` is new to the shard.
     #[bilrost(tag(8), message)]
     AcceptTime {
         /// How often an operator has accepted a time.
+        #[bilrost(1)]
         epoch: u64,
         /// The true time, if that of the shard is far ahead of it.
+        #[bilrost(2)]
         set_back_to: Option<TimestampMs>,
     },
     /// The shard has lost its majority, and continues with the log of one member.
     #[bilrost(tag(9), message)]
     Recovered {
         /// See [`crate::Resumption::shard_count`].
+        #[bilrost(1)]
         shard_count: u32,
     },
     /// Makes a recovered shard accept commands again.
     #[bilrost(tag(10), message)]
     Unlock {},
-    /// Ends the hold of a restored shard.
+    /// Ends the suspension of a restored shard. It is proposed by `tercet cluster release`.
     #[bilrost(tag(11), message)]
-    Release {},
+    Activate {},
 }
 
 crate::tagged_enum!(SystemCommand::SetFeatureLevel { level });
 impl Tagged for SystemCommand {
     fn is_valid(&self) -> bool {
-        !matches!(self, Self::Deliver { records, .. } if records.len() > MAX_OUTBOX_BATCH_RECORDS)
+        match self {
+            Self::Deliver { records, .. } => records.len() <= MAX_OUTBOX_BATCH_RECORDS,
+            _ => true,
+        }
     }
+}
+
+/// A command whose bytes wait to be copied into an entry.
+#[derive(Debug)]
+struct EncodedCommand {
+    request: RequestId,
+    kind: u8,
+    bytes: Bytes,
 }
 
 /// Collects commands for an entry.
 #[derive(Debug, Default)]
 pub struct EntryWriter {
-    /// The request id, kind and bytes of each command. They are copied into the entry only in
-    /// [`Self::finish`], where its size is known, so the buffer never has to grow.
-    commands: Vec<(RequestId, u8, Bytes)>,
+    /// They are copied into the entry only in [`Self::finish`], where its size is known, so the buffer never
+    /// has to grow.
+    commands: Vec<EncodedCommand>,
     /// Encoded size of `commands`.
     bytes: usize,
 }
@@ -197,18 +228,22 @@ impl EntryWriter {
             Command::System(system) => (KIND_SYSTEM, system.to_bytes()),
             Command::Machine(bytes) => (KIND_MACHINE, bytes.clone()),
         };
-        let header_bytes = request.encoded_bytes().saturating_add(COMMAND_HEADER_BYTES);
-        self.bytes = self.bytes.saturating_add(header_bytes).saturating_add(bytes.len());
-        self.commands.push((request, kind, bytes));
+
+        let header_bytes = request.encoded_bytes().plus(COMMAND_HEADER_BYTES);
+        self.bytes.increase(header_bytes.plus(bytes.len()));
+        self.commands.push(EncodedCommand { request, kind, bytes });
     }
 
     /// Whether a command of `bytes` fits into this entry. An empty entry takes any command.
     #[must_use]
     pub fn has_room(&self, bytes: usize) -> bool {
-        let is_full = self.commands.len() >= MAX_COMMANDS_PER_ENTRY;
-        let header_bytes = RequestId::MAX_BYTES.saturating_add(COMMAND_HEADER_BYTES);
-        let new_size = self.size_bytes().saturating_add(bytes).saturating_add(header_bytes);
-        !is_full && (self.commands.is_empty() || new_size <= ENTRY_SOFT_LIMIT_BYTES)
+        const MAX_HEADER_BYTES: usize = RequestId::MAX_BYTES + COMMAND_HEADER_BYTES;
+
+        if self.commands.is_empty() {
+            return true;
+        }
+        let new_size = self.size_bytes().plus(MAX_HEADER_BYTES).saturating_add(bytes);
+        self.commands.len() < MAX_COMMANDS_PER_ENTRY && new_size <= ENTRY_SOFT_LIMIT_BYTES
     }
 
     /// The size of the entry with the commands so far.
@@ -226,7 +261,8 @@ impl EntryWriter {
         out.u64(seed);
         // If the count does not fit, `u16::MAX` is written, which the decoder rejects.
         out.u16(u16::try_from(self.commands.len()).unwrap_or(u16::MAX));
-        for (request, kind, bytes) in &self.commands {
+
+        for EncodedCommand { request, kind, bytes } in &self.commands {
             request.encode(&mut out);
             out.u8(*kind);
             out.bytes(bytes);
@@ -247,18 +283,21 @@ pub struct EntryView {
 }
 
 impl EntryView {
-    /// Decodes an entry.
+    /// Decodes an entry. Errors: it is damaged, or was written by a newer release.
     pub fn decode(entry: Bytes) -> Result<Self, DecodeError> {
         let mut input = Reader::new(entry);
         let version = input.u8()?;
         if version != VERSION {
             return Err(DecodeError::Unknown { what: "entry version", tag: version });
         }
-        let (timestamp, seed) = (TimestampMs(input.u64()?), input.u64()?);
+
+        let timestamp = TimestampMs(input.u64()?);
+        let seed = input.u64()?;
         let count = usize::from(input.u16()?);
         if count > MAX_COMMANDS_PER_ENTRY {
             return Err(DecodeError::Invalid("number of commands"));
         }
+
         let mut commands = Vec::with_capacity(count);
         for _ in 0..count {
             let request = RequestId::decode(&mut input)?;
@@ -271,6 +310,7 @@ impl EntryView {
             };
             commands.push((request, command));
         }
+
         input.end()?;
         Ok(Self { timestamp, seed, commands })
     }

@@ -4,8 +4,9 @@
 //! thousands of rows, with many duplicates, and looks up each several times. A binary search needs
 //! about a dozen key comparisons; the index usually needs one. Clients choose parts of the keys and
 //! could force collisions in a standard hash table. So a look-up in this index probes only a few
-//! slots. If they all hold other keys, the caller falls back to a binary search.
+//! slots. If they all contain other keys, the caller falls back to a binary search.
 
+use crate::count::Count as _;
 use crate::declared_keys::DeclaredKeys;
 use crate::key::{Key, key_hash, key_head};
 
@@ -77,32 +78,38 @@ pub(crate) struct SortedKeys {
 /// Sorts `declared` and removes duplicates.
 pub(crate) fn sort_keys(declared: Vec<Key>) -> SortedKeys {
     let mut index = HashIndex::with_capacity(declared.len());
-    let (mut unique, mut positions): (Vec<Key>, Vec<u32>) =
-        (Vec::with_capacity(declared.len()), Vec::with_capacity(declared.len()));
+    let mut unique: Vec<Key> = Vec::with_capacity(declared.len());
+    // For each declared key, its position in `unique`.
+    let mut positions: Vec<u32> = Vec::with_capacity(declared.len());
+
     for key in declared {
-        let existing_position =
-            match index.find(&key, |position| unique.get(position) == Some(&key)) {
-                Lookup::Found(position) => Some(position),
-                Lookup::Vacant(slot) => {
-                    index.set(slot, unique.len());
-                    None
-                }
-                // This may be a duplicate. Sorting removes it.
-                Lookup::Unknown => None,
-            };
-        positions.push(to_u32(existing_position.unwrap_or(unique.len())));
-        if existing_position.is_none() {
-            unique.push(key);
+        match index.find(&key, |position| unique.get(position) == Some(&key)) {
+            Lookup::Found(position) => {
+                positions.push(to_u32(position));
+                continue;
+            }
+            Lookup::Vacant(slot) => index.set(slot, unique.len()),
+            // This may be a duplicate. Sorting removes it.
+            Lookup::Unknown => {}
         }
+        positions.push(to_u32(unique.len()));
+        unique.push(key);
     }
+
+    // Sorting moves the keys, so all positions have to follow.
     let (keys, new_positions) = sort_unique(&mut unique);
-    let to_sorted_position = |position: &mut u32| {
-        let old = usize::try_from(*position).ok();
-        *position = old.and_then(|old| new_positions.get(old)).copied().unwrap_or(VACANT);
-    };
-    positions.iter_mut().for_each(to_sorted_position);
-    index.0.iter_mut().filter(|slot| **slot != VACANT).for_each(to_sorted_position);
+    for position in &mut positions {
+        *position = moved_position(*position, &new_positions);
+    }
+    for slot in index.0.iter_mut().filter(|slot| **slot != VACANT) {
+        *slot = moved_position(*slot, &new_positions);
+    }
+
     SortedKeys { keys, index, declared: DeclaredKeys::new(positions) }
+}
+
+fn moved_position(old: u32, new_positions: &[u32]) -> u32 {
+    new_positions.get(old as usize).copied().unwrap_or(VACANT)
 }
 
 /// Moves the keys into a sorted list without duplicates. Also returns the new position of each key.
@@ -112,16 +119,20 @@ fn sort_unique(keys: &mut [Key]) -> (Vec<Key>, Vec<u32>) {
     order.sort_unstable_by(|(head, index), (other_head, other_index)| {
         head.cmp(other_head).then_with(|| keys.get(*index).cmp(&keys.get(*other_index)))
     });
-    let (mut positions, mut sorted): (Vec<u32>, Vec<Key>) =
-        (vec![VACANT; keys.len()], Vec::with_capacity(keys.len()));
+
+    let mut positions = vec![VACANT; keys.len()];
+    let mut sorted: Vec<Key> = Vec::with_capacity(keys.len());
     let mut last_head = None;
     for (head, index) in order {
         let key = keys.get_mut(index).map(std::mem::take).unwrap_or_default();
-        if last_head.replace(head) != Some(head) || sorted.last() != Some(&key) {
+        let is_duplicate = last_head == Some(head) && sorted.last() == Some(&key);
+        if !is_duplicate {
             sorted.push(key);
         }
+        last_head = Some(head);
+
         if let Some(position) = positions.get_mut(index) {
-            *position = to_u32(sorted.len().saturating_sub(1));
+            *position = to_u32(sorted.len().minus(1));
         }
     }
     (sorted, positions)

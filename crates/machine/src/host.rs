@@ -1,6 +1,6 @@
 //! Runs a state machine over log entries, together with its client sessions, outbox and clock.
 //!
-//! Sessions detect repeated requests. The outbox holds records for other shards, and the inbox
+//! Sessions detect repeated requests. The outbox stores records for other shards, and the inbox
 //! tracks the records received from them. The clock is the time in the log entries.
 //!
 //! All of this state changes in the same deterministic pass, and is therefore equal on all
@@ -16,7 +16,7 @@ use crate::entry::{Command, EntryView, RequestId, SystemCommand};
 use crate::host_rows::HostKey;
 use crate::ids::{Destination, FeatureLevel, LogIndex, ShardId, TimestampMs};
 use crate::layout::DecodeError;
-use crate::outbox::{DeliveryReply, Inbox, Outbox, OutboxStatus, PendingRecord};
+use crate::outbox::{DeliveryReply, Inbox, Outbox, OutboxStatus, PendingRecord, RecordRejection};
 use crate::recovery::{RecoveryState, Resumption};
 use crate::rows::{RowSource, Rows, StoreFailure};
 use crate::session::{RequestStatus, SessionRefusal, SessionTable};
@@ -78,7 +78,7 @@ pub enum HaltReason {
     Unreadable(DecodeError),
     /// The state machine panicked with this message.
     Panicked(String),
-    /// The rows of this replica are damaged in this way.
+    /// The rows of this replica are damaged. The text says how.
     Damaged(String),
 }
 
@@ -113,7 +113,7 @@ pub struct AppliedBatch {
 }
 
 enum DecodedCommand<M: Machine> {
-    /// A delivery has its decoded records beside it.
+    /// A system command, with its decoded records if it is a delivery.
     System(SystemCommand, Vec<M::Record>),
     Machine(M::Command),
 }
@@ -126,6 +126,8 @@ struct DecodedEntry<M: Machine> {
 }
 
 /// The records of a delivery to the state machine `M`. Any other command has none.
+///
+/// Errors: a record does not decode.
 pub fn decode_records<M: Machine>(command: &SystemCommand) -> Result<Vec<M::Record>, DecodeError> {
     match command {
         SystemCommand::Deliver { records, .. } => records.iter().map(Layout::from_bytes).collect(),
@@ -153,6 +155,8 @@ pub struct Host<M> {
 impl<M: Machine> Host<M> {
     /// Loads the state of `shard` from its rows. `supported` is the highest feature level that this
     /// build supports.
+    ///
+    /// Errors: the store failed, a row does not decode, or the shard has a higher feature level.
     pub fn load(
         shard: ShardId,
         rows: &dyn RowSource,
@@ -163,6 +167,7 @@ impl<M: Machine> Host<M> {
         if feature_level > supported {
             return Err(LoadError::Newer { found: feature_level, supported });
         }
+
         Ok(Self {
             shard,
             machine: M::load(rows)?,
@@ -213,7 +218,7 @@ impl<M: Machine> Host<M> {
         self.feature_level
     }
 
-    /// What a restore or a recovery has left.
+    /// The state that a restore or a recovery has set.
     pub const fn recovery(&self) -> RecoveryState {
         self.recovery
     }
@@ -228,7 +233,7 @@ impl<M: Machine> Host<M> {
         self.sessions.status(request) == RequestStatus::New
     }
 
-    /// The reply to an earlier request with this id, if it is still cached.
+    /// The reply to an earlier request with this id, if it is still cached. Errors: the store failed.
     pub fn cached_reply(
         &self,
         request: RequestId,
@@ -254,6 +259,8 @@ impl<M: Machine> Host<M> {
     }
 
     /// The first pending records for `target`: at most `max_bytes` bytes, but at least one record.
+    ///
+    /// Errors: the store failed.
     pub fn outbox_records(
         &self,
         target: impl Into<Destination>,
@@ -263,7 +270,9 @@ impl<M: Machine> Host<M> {
         self.outbox.records(target.into(), max_bytes, rows)
     }
 
-    /// Applies committed entries in order. After an error nothing has changed.
+    /// Applies committed entries in order, up to the first one that this build cannot read.
+    ///
+    /// Errors: the store failed. Nothing has changed then.
     pub fn apply(
         &mut self,
         entries: &[(LogIndex, Bytes)],
@@ -271,13 +280,18 @@ impl<M: Machine> Host<M> {
     ) -> Result<AppliedBatch, StoreFailure> {
         let (entries, halted) = self.decode_entries(entries);
         let mut rows = self.read_declared_rows(&entries, source)?;
+
         let mut answers = Vec::with_capacity(entries.len());
         for entry in entries {
             let time_before = self.now;
             self.now = self.now.max(entry.timestamp);
+
+            // After a restore or a recovery, the machine continues with the first entry that has a time.
             if entry.timestamp.0 > 0 && self.recovery.pending.is_some() {
-                self.resume(&self.context(entry.index, entry.seed), time_before, &mut rows);
+                let context = self.context(entry.index, entry.seed);
+                self.continue_from_copy(&context, time_before, &mut rows);
             }
+
             let mut seed = entry.seed;
             let mut entry_answers = Vec::with_capacity(entry.commands.len());
             for (request, command) in entry.commands {
@@ -285,9 +299,11 @@ impl<M: Machine> Host<M> {
                 let context = self.context(entry.index, seed);
                 entry_answers.push(self.apply_command(&context, request, command, &mut rows));
             }
+
             self.sessions.end_entry(entry.index, &mut rows);
             answers.push(entry_answers);
         }
+
         self.machine.save(&mut rows);
         HostKey::Time.put(&self.now, &mut rows);
         Ok(AppliedBatch { rows, answers, halted })
@@ -299,13 +315,13 @@ impl<M: Machine> Host<M> {
     }
 
     /// Continues from a copy whose last entry has the time `copy_time`.
-    fn resume(&mut self, context: &Context, copy_time: TimestampMs, rows: &mut Rows) {
+    fn continue_from_copy(&mut self, context: &Context, copy_time: TimestampMs, rows: &mut Rows) {
         let Some(resumption) = self.recovery.pending.take() else { return };
         self.recovery.put(rows);
         if resumption.is_behind {
             self.outbox.restart(context.now, rows);
         }
-        self.machine.resume(context, Resumption { copy_time, ..resumption }, rows);
+        self.machine.continue_from_copy(context, Resumption { copy_time, ..resumption }, rows);
         self.post_records(rows);
     }
 
@@ -328,7 +344,7 @@ impl<M: Machine> Host<M> {
         source: ShardId,
         record: M::Record,
         rows: &mut Rows,
-    ) -> Result<(), String> {
+    ) -> Result<(), RecordRejection> {
         #[cfg(feature = "simulation")]
         if let Some(interceptor) = crate::interceptor::current::<M>() {
             return interceptor.deliver(&mut self.machine, context, source, record, rows);
@@ -336,6 +352,7 @@ impl<M: Machine> Host<M> {
         self.machine.deliver(context, source, record, rows)
     }
 
+    /// Moves the records that the state machine has posted to the outbox.
     fn post_records(&mut self, rows: &mut Rows) {
         for (target, record) in rows.take_posts() {
             self.outbox.post(target, record, rows);
@@ -362,6 +379,7 @@ impl<M: Machine> Host<M> {
 
     fn decode_entry(&self, index: LogIndex, bytes: Bytes) -> Result<DecodedEntry<M>, HaltReason> {
         let view = EntryView::decode(bytes)?;
+
         let mut commands = Vec::with_capacity(view.commands.len());
         for (request, command) in view.commands {
             let decoded = match command {
@@ -400,7 +418,8 @@ impl<M: Machine> Host<M> {
         entries: &[DecodedEntry<M>],
         source: &dyn RowSource,
     ) -> Result<Rows, StoreFailure> {
-        let (mut keys, mut reply_keys) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut reply_keys = Vec::new();
         for (request, command) in entries.iter().flat_map(|entry| &entry.commands) {
             if let RequestStatus::Repeated(key) = self.sessions.status(*request) {
                 reply_keys.push(key);
@@ -415,10 +434,11 @@ impl<M: Machine> Host<M> {
                 }
             }
         }
+
         keys.extend(reply_keys.iter().cloned());
         let rows = Rows::read(keys, source)?;
         if reply_keys.iter().any(|key| rows.get(key).is_none()) {
-            return Err(StoreFailure("the cached reply of a session is missing".to_owned()));
+            return Err(StoreFailure::new("the cached reply of a session is missing".to_owned()));
         }
         Ok(rows)
     }
@@ -434,22 +454,28 @@ impl<M: Machine> Host<M> {
             RequestStatus::New => {}
             RequestStatus::Repeated(key) => {
                 let reply = self.sessions.cached_reply(request, || rows.get(&key));
-                return reply.map_or_else(Answer::Refused, Answer::Reply);
+                return match reply {
+                    Ok(reply) => Answer::Reply(reply),
+                    Err(refusal) => Answer::Refused(refusal),
+                };
             }
             RequestStatus::Refused(refusal) => return Answer::Refused(refusal),
         }
+
         let answer = match command {
             DecodedCommand::System(command, records) => {
                 self.apply_system(context, command, records, rows)
             }
             DecodedCommand::Machine(command) => {
                 let reply = self.apply_to_machine(context, command, rows);
+                // A provisional reply is not cached, so that the request id stays unused.
                 if M::is_provisional(&reply) {
                     return Answer::Reply(reply.to_bytes());
                 }
                 Answer::Reply(reply.to_bytes())
             }
         };
+
         self.post_records(rows);
         if let Answer::Reply(reply) = &answer
             && request.session != 0
@@ -497,7 +523,7 @@ impl<M: Machine> Host<M> {
                 Answer::Reply(is_applied.to_bytes())
             }
             SystemCommand::KeepAlive {} => Answer::Reply(Bytes::new()),
-            SystemCommand::HoldExpiry { time } => {
+            SystemCommand::SuspendExpiry { time } => {
                 self.machine.handle_time_event(context, TimeEvent::Jumped { to: time }, rows);
                 Answer::Reply(Bytes::new())
             }
@@ -515,15 +541,17 @@ impl<M: Machine> Host<M> {
                 Answer::Reply(Bytes::new())
             }
             SystemCommand::Unlock {} => {
-                if std::mem::take(&mut self.recovery.is_read_only) {
+                if self.recovery.is_read_only {
+                    self.recovery.is_read_only = false;
                     self.recovery.put(rows);
                 }
                 Answer::Reply(Bytes::new())
             }
-            SystemCommand::Release {} => {
-                if std::mem::take(&mut self.recovery.is_held) {
+            SystemCommand::Activate {} => {
+                if self.recovery.is_restored {
+                    self.recovery.is_restored = false;
                     self.recovery.put(rows);
-                    self.machine.release(context, rows);
+                    self.machine.activate(context, rows);
                 }
                 Answer::Reply(Bytes::new())
             }
@@ -539,9 +567,13 @@ impl<M: Machine> Host<M> {
     ) {
         self.time_epoch = epoch;
         HostKey::TimeEpoch.put(&epoch, rows);
-        if let Some(time) = set_back_to.filter(|_| M::CAN_SET_TIME_BACK) {
+
+        if M::CAN_SET_TIME_BACK
+            && let Some(time) = set_back_to
+        {
             self.now = self.now.min(time);
         }
+
         let event = TimeEvent::Accepted { set_back_ms: context.now.since(self.now) };
         self.machine.handle_time_event(&Context { now: self.now, ..*context }, event, rows);
     }
@@ -557,11 +589,12 @@ impl<M: Machine> Host<M> {
         rows: &mut Rows,
     ) -> DeliveryReply {
         let Some(mut applied) = self.inbox.last_applied(source, incarnation, first) else {
-            // A newer incarnation begins only after these records. The source has forgotten that in
-            // a second recovery, and must get past them.
+            // The stream has had a newer incarnation, which begins only after these records. The source has
+            // forgotten that in a second recovery, so they are acknowledged for it to move on.
             let applied = first.saturating_add(records.len() as u64).saturating_sub(1);
             return DeliveryReply { applied, refused: None };
         };
+
         // A source begins with the first record that was not acknowledged. So this shard has applied
         // those before it in entries that are lost.
         let lost = first.saturating_sub(1).saturating_sub(applied);
@@ -571,6 +604,7 @@ impl<M: Machine> Host<M> {
             self.recovery.last_gap = context.now;
             self.recovery.put(rows);
         }
+
         let mut refused = None;
         for (sequence, record) in (first..=u64::MAX).zip(records) {
             let expected = applied.saturating_add(1);
@@ -581,12 +615,14 @@ impl<M: Machine> Host<M> {
                 refused = Some(format!("record {expected} is missing"));
                 break;
             }
-            if let Err(reason) = self.deliver_to_machine(context, source.shard, record, rows) {
-                refused = Some(reason);
+
+            if let Err(rejection) = self.deliver_to_machine(context, source.shard, record, rows) {
+                refused = Some(rejection.to_string());
                 break;
             }
             applied = sequence;
         }
+
         self.inbox.set_applied(source, incarnation, applied, rows);
         DeliveryReply { applied, refused }
     }

@@ -7,6 +7,7 @@ use crate::Layout;
 use crate::contract::LoadError;
 use crate::ids::{Destination, LogIndex};
 use crate::key::{Key, prefix_end};
+use crate::layout::DecodeError;
 use crate::rows::{RowSource, Rows};
 
 /// Key prefixes of the rows that [`load_all`] scans.
@@ -86,15 +87,19 @@ pub(crate) fn load_all<V: Layout>(
 ) -> Result<(), LoadError> {
     let mut result = Ok(());
     rows.scan(&[first_byte], &prefix_end(&[first_byte]), &mut |key, value| {
-        let decoded = HostKey::from_bytes(&Key::copy_from_slice(key))
-            .and_then(|key| Ok((key, V::from_bytes(&Bytes::copy_from_slice(value))?)));
-        match decoded {
+        match decode_row(key, value) {
             Ok((key, row)) => visit(key, row, value.len()),
             Err(error) => result = Err(LoadError::row(key, error)),
         }
         result.is_ok()
     })?;
     result
+}
+
+fn decode_row<V: Layout>(key: &[u8], value: &[u8]) -> Result<(HostKey, V), DecodeError> {
+    let key = HostKey::from_bytes(&Key::copy_from_slice(key))?;
+    let value = V::from_bytes(&Bytes::copy_from_slice(value))?;
+    Ok((key, value))
 }
 
 #[cfg(test)]

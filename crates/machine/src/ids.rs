@@ -99,8 +99,10 @@ crate::newtype!(OutboxStream(u16));
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, bilrost::Message)]
 pub struct Destination {
     /// The other shard.
+    #[bilrost(1)]
     pub shard: ShardId,
     /// The stream between the two shards.
+    #[bilrost(2)]
     pub stream: OutboxStream,
 }
 

@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use crate::contract::{Context, Machine};
 use crate::ids::ShardId;
+use crate::outbox::RecordRejection;
 use crate::rows::Rows;
 
 thread_local! {
@@ -33,7 +34,7 @@ pub trait Interceptor<M: Machine> {
         source: ShardId,
         record: M::Record,
         rows: &mut Rows,
-    ) -> Result<(), String> {
+    ) -> Result<(), RecordRejection> {
         machine.deliver(context, source, record, rows)
     }
 }

@@ -37,7 +37,7 @@ impl Borrow<[u8]> for SortKey {
     }
 }
 
-/// The key range that holds most of a state machine's rows. Its keys are numbered consecutively, so
+/// The key range that contains most of a state machine's rows. Its keys are numbered consecutively, so
 /// new rows are appended at the end. The store packs several adjacent rows of this range into one
 /// stored record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +69,7 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
             return end;
         }
     }
+
     // All bytes were 0xff, so the prefix cannot be incremented. Keys have at most 1 KiB, so this
     // serves as the end of all keys.
     vec![0xff; 1024]
@@ -81,8 +82,11 @@ pub(crate) fn key_head(key: &[u8]) -> u128 {
     if let Some(head) = key.first_chunk() {
         return u128::from_be_bytes(*head);
     }
+
     let mut head = [0; 16];
-    head.iter_mut().zip(key).for_each(|(to, from)| *to = *from);
+    for (to, from) in head.iter_mut().zip(key) {
+        *to = *from;
+    }
     u128::from_be_bytes(head)
 }
 
@@ -93,12 +97,14 @@ pub(crate) fn key_head(key: &[u8]) -> u128 {
 #[must_use]
 pub fn key_hash(key: &[u8]) -> u64 {
     const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+
     let (words, rest) = key.as_chunks::<8>();
-    let rest = rest.iter().fold(u64::try_from(key.len()).unwrap_or(0), |hash, byte| {
-        hash.wrapping_shl(8) ^ u64::from(*byte)
-    });
-    let hash = words.iter().fold(rest, |hash, word| {
-        (hash ^ u64::from_le_bytes(*word)).wrapping_mul(MULTIPLIER).rotate_left(29)
-    });
+    let mut hash = u64::try_from(key.len()).unwrap_or(0);
+    for byte in rest {
+        hash = hash.wrapping_shl(8) ^ u64::from(*byte);
+    }
+    for word in words {
+        hash = (hash ^ u64::from_le_bytes(*word)).wrapping_mul(MULTIPLIER).rotate_left(29);
+    }
     hash.wrapping_mul(MULTIPLIER)
 }

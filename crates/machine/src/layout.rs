@@ -8,6 +8,8 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use crate::count::Count as _;
+
 /// The most elements that are preallocated when a list is decoded.
 const MAX_PREALLOCATED: usize = 4096;
 
@@ -257,7 +259,7 @@ impl<A: Layout, B: Layout> Layout for (A, B) {
 pub struct Writer(BytesMut);
 
 impl Writer {
-    /// An empty writer with room for `bytes`.
+    /// An empty writer with a capacity of `bytes`.
     #[must_use]
     pub fn with_capacity(bytes: usize) -> Self {
         Self(BytesMut::with_capacity(bytes))
@@ -268,7 +270,7 @@ impl Writer {
         Self(bytes.into())
     }
 
-    /// Makes room for `bytes` more.
+    /// Reserves capacity for `bytes` more.
     pub fn reserve(&mut self, bytes: usize) {
         self.0.reserve(bytes);
     }
@@ -335,9 +337,7 @@ impl Writer {
 
     /// Appends a count as u32. Panics if it does not fit; all limits are far lower.
     pub fn len(&mut self, count: usize) {
-        let count = u32::try_from(count);
-        assert!(count.is_ok(), "a length has at most 32 bits");
-        self.0.put_u32(count.unwrap_or(u32::MAX));
+        self.0.put_u32(u32::try_from(count).expect("a length has at most 32 bits"));
     }
 
     /// Appends the byte 0 for `None`, or the byte 1 and the value.
@@ -374,7 +374,7 @@ impl Writer {
 
     /// Bytes that fit before the buffer must grow.
     pub(crate) fn spare_capacity(&self) -> usize {
-        self.0.capacity().saturating_sub(self.0.len())
+        self.0.capacity().minus(self.0.len())
     }
 
     /// Discards the bytes written so far.
@@ -396,6 +396,8 @@ impl Writer {
 }
 
 /// Decodes values from shared bytes. Byte strings are slices of them, not copies.
+///
+/// Each method fails with [`DecodeError::Short`] if the bytes end before the value.
 #[derive(Debug)]
 pub struct Reader(Bytes);
 
@@ -489,6 +491,7 @@ impl Reader {
     /// A UTF-8 string with a u32 length.
     pub fn str(&mut self) -> Result<String, DecodeError> {
         let count = usize::try_from(self.u32()?).map_err(|_| DecodeError::Short)?;
+
         // Borrows the bytes instead of slicing the shared buffer. That is cheaper, and most strings
         // in a message are empty.
         let raw = self.0.get(..count).ok_or(DecodeError::Short)?;

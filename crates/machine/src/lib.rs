@@ -60,11 +60,13 @@ pub use ids::{
 pub use interceptor::{Interceptor, intercept};
 pub use key::{DenseKeyRange, Key, SortKey, key_hash, prefix_end};
 pub use layout::{DecodeError, Layout, Reader, Writer};
-pub use memory::MemoryStore;
-pub use outbox::{DeliveryReply, OutboxStatus, PendingRecord};
+pub use memory::{MemoryStore, RunError};
+pub use outbox::{DeliveryReply, OutboxStatus, PendingRecord, RecordRejection};
 pub use recovery::{RecoveryState, Resumption};
 pub use row_kinds::{key_with_name, read_name, scan_kind};
-pub use rows::{BodyChange, RowChange, RowSource, RowVisitor, Rows, ScanRange, StoreFailure};
+pub use rows::{
+    BodyChange, RowChange, RowSource, RowVisitor, Rows, ScanRange, StoreFailure, StoreFailureKind,
+};
 pub use session::SessionRefusal;
 #[cfg(feature = "simulation")]
 pub use shrinking::shrink_limits;

@@ -7,7 +7,7 @@ pub const MAX_ZONE_BYTES: usize = 63;
 
 /// The most commands in one log entry.
 pub const MAX_COMMANDS_PER_ENTRY: usize = 4096;
-/// The largest command, message bodies included. It has room for 16 messages of 1 MiB and their
+/// The largest command, message bodies included. That is enough for 16 messages of 1 MiB and their
 /// headers.
 pub const MAX_COMMAND_BYTES: usize = 17 * 1024 * 1024;
 /// Commands are added to an entry only while it stays within this size. A single command that is
@@ -22,7 +22,7 @@ pub const SESSION_WINDOW: usize = 1024;
 /// The most sessions in one shard. One caller (an authenticated identity) can have at most half of
 /// them, see `session`.
 pub const MAX_SESSIONS: usize = 100_000;
-/// When there is no room for a new session, it can replace one that was idle for this long.
+/// If a caller is at its limit, its new session can replace one that was idle for this long.
 pub const SESSION_IDLE_MS: u64 = 3_600_000;
 /// Bytes of the cached replies of all sessions of a shard. Above this limit, the caller with the
 /// most cached bytes loses its least recently used session. A session that is in use is spared if

@@ -8,12 +8,42 @@ use bytes::Bytes;
 
 use crate::contract::{LoadError, Machine};
 use crate::entry::{Command, EntryWriter, RequestId};
-use crate::host::{Answer, Host};
+use crate::host::{Answer, Halted, Host};
 use crate::host_rows::HostKey;
 use crate::ids::{BodyRef, FeatureLevel, LogIndex, ShardId, TimestampMs};
 use crate::key::Key;
-use crate::layout::Layout;
+use crate::layout::{DecodeError, Layout};
 use crate::rows::{BodyChange, RowSource, RowVisitor, Rows, ScanRange, StoreFailure};
+use crate::session::SessionRefusal;
+
+/// Why [`MemoryStore::run`] has no reply.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RunError {
+    /// A row that the command needs cannot be read.
+    Store(StoreFailure),
+    /// The entry cannot be applied.
+    Halted(Halted),
+    /// The host has refused the request.
+    Refused(SessionRefusal),
+    /// The host has not answered.
+    NoAnswer,
+    /// The reply does not decode.
+    Reply(DecodeError),
+}
+
+impl core::fmt::Display for RunError {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        match self {
+            Self::Store(failure) => failure.fmt(f),
+            Self::Halted(halted) => halted.fmt(f),
+            Self::Refused(refusal) => refusal.fmt(f),
+            Self::NoAnswer => f.write_str("the entry has no answer"),
+            Self::Reply(error) => error.fmt(f),
+        }
+    }
+}
+
+impl core::error::Error for RunError {}
 
 /// Rows and bodies in ordered maps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,12 +66,14 @@ impl MemoryStore {
         for key in changes.added() {
             assert!(!self.rows.contains_key(key), "an added row already exists: {key:?}");
         }
+
         for (key, value) in changes.changes() {
             match value {
                 Some(value) => self.rows.insert(key.clone(), value.clone()),
                 None => self.rows.remove(key),
             };
         }
+
         for (body, change) in changes.bodies() {
             match change {
                 BodyChange::Keep(bytes) | BodyChange::Share(_, bytes) => {
@@ -85,24 +117,23 @@ impl MemoryStore {
         index: LogIndex,
         now: TimestampMs,
         command: &M::Command,
-    ) -> Result<M::Reply, String> {
-        let result = host
-            .apply(&[(index, Self::entry_of(index, now, command))], self)
-            .map_err(|failure| failure.to_string())?;
+    ) -> Result<M::Reply, RunError> {
+        let entry = Self::entry_of(index, now, command);
+        let result = host.apply(&[(index, entry)], self).map_err(RunError::Store)?;
         if let Some(halted) = result.halted {
-            return Err(halted.to_string());
+            return Err(RunError::Halted(halted));
         }
+
         self.commit(&result.rows);
+
         match result.answers.into_iter().flatten().next() {
-            Some(Answer::Reply(reply)) => {
-                M::Reply::from_bytes(&reply).map_err(|error| error.to_string())
-            }
-            Some(Answer::Refused(refusal)) => Err(refusal.to_string()),
-            None => Err("the entry has no answer".to_owned()),
+            Some(Answer::Reply(reply)) => M::Reply::from_bytes(&reply).map_err(RunError::Reply),
+            Some(Answer::Refused(refusal)) => Err(RunError::Refused(refusal)),
+            None => Err(RunError::NoAnswer),
         }
     }
 
-    /// Loads a host, with its state machine, from these rows.
+    /// Loads a host, with its state machine, from these rows. Errors: as [`Host::load`].
     pub fn host<M: Machine>(&self, shard: ShardId) -> Result<Host<M>, LoadError> {
         Host::load(shard, self, FeatureLevel::LATEST)
     }
@@ -118,12 +149,15 @@ impl RowSource for MemoryStore {
         if range.from >= range.to {
             return Ok(());
         }
+
         let bounds = (Bound::Included(range.from), Bound::Excluded(range.to));
-        let rows = self.rows.range::<[u8], _>(bounds);
-        if range.is_descending {
-            rows.rev().take_while(|(key, value)| visit(key, value)).for_each(drop);
-        } else {
-            rows.take_while(|(key, value)| visit(key, value)).for_each(drop);
+        let mut rows = self.rows.range::<[u8], _>(bounds);
+        loop {
+            let row = if range.is_descending { rows.next_back() } else { rows.next() };
+            let Some((key, value)) = row else { break };
+            if !visit(key, value) {
+                break;
+            }
         }
         Ok(())
     }

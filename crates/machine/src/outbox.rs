@@ -19,18 +19,25 @@ use bytes::Bytes;
 use crate::Layout;
 use crate::Tagged;
 use crate::contract::LoadError;
+use crate::count::Count as _;
 use crate::host_rows::{HostKey, INBOX_STREAM, OUTBOX_STREAM, load_all};
 use crate::ids::{Destination, ShardId, TimestampMs};
 use crate::limits::MAX_OUTBOX_BATCH_RECORDS;
 use crate::rows::{RowSource, Rows, StoreFailure};
+
+/// Why a state machine rejects a record. Each machine has its own error type for that. Only its text is
+/// sent back to the source, in [`DeliveryReply::refused`].
+pub type RecordRejection = Box<dyn core::error::Error + Send + Sync>;
 
 /// A target's reply to a delivery of records.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct DeliveryReply {
     /// The last sequence number that the target has applied. The source can delete the records up
     /// to it.
+    #[bilrost(1)]
     pub applied: u64,
     /// Why the record after `applied` was rejected. It is `None` if no record was rejected.
+    #[bilrost(2)]
     pub refused: Option<String>,
 }
 
@@ -60,12 +67,16 @@ pub struct OutboxStatus {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 struct SendPosition {
     /// The sequence number for the next posted record.
+    #[bilrost(1)]
     next: u64,
     /// The sequence number of the last record that the target has acknowledged.
+    #[bilrost(2)]
     acknowledged: u64,
     /// Records with lower numbers were posted before the last recovery.
+    #[bilrost(3)]
     resumed_at: u64,
     /// The incarnation of those records.
+    #[bilrost(4)]
     former_incarnation: u64,
 }
 
@@ -88,8 +99,10 @@ impl SendPosition {
 /// The receiver's position in a stream from another shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 struct ReceivePosition {
+    #[bilrost(1)]
     incarnation: u64,
     /// The sequence number of the last record that was applied in `incarnation`.
+    #[bilrost(2)]
     last: u64,
 }
 
@@ -100,19 +113,21 @@ impl Tagged for ReceivePosition {}
 pub(crate) struct Outbox {
     incarnation: u64,
     streams: BTreeMap<Destination, SendPosition>,
-    /// The streams with records. A stream keeps its position for ever, so most have none.
+    /// The streams with pending records. A stream stays in `streams` for ever, so most have none.
     pending: BTreeSet<Destination>,
 }
 
 impl Outbox {
     pub(crate) fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         let incarnation = HostKey::OutboxIncarnation.load(rows)?.unwrap_or(1);
+
         let mut streams: BTreeMap<_, SendPosition> = BTreeMap::new();
         load_all(rows, OUTBOX_STREAM, |key, position, _| {
             if let HostKey::OutboxStream { target } = key {
                 streams.insert(target, position);
             }
         })?;
+
         let pending = streams.iter().filter(|(_, position)| position.waiting() > 0);
         let pending = pending.map(|(target, _)| *target).collect();
         Ok(Self { incarnation, streams, pending })
@@ -120,12 +135,14 @@ impl Outbox {
 
     /// The incarnation of the first pending records for `target`.
     pub(crate) fn incarnation(&self, target: Destination) -> u64 {
-        let former = self.streams.get(&target).filter(|position| position.has_former_records());
-        former.map_or(self.incarnation, |position| position.former_incarnation)
+        match self.streams.get(&target) {
+            Some(position) if position.has_former_records() => position.former_incarnation,
+            _ => self.incarnation,
+        }
     }
 
-    /// Begins a new incarnation. It follows from the time, because the lost entries may have begun
-    /// one too.
+    /// Begins a new incarnation. Its number is derived from the time, because the lost entries may have
+    /// begun one too.
     pub(crate) fn restart(&mut self, now: TimestampMs, rows: &mut Rows) {
         for (&target, position) in &mut self.streams {
             if position.waiting() > 0 && !position.has_former_records() {
@@ -134,6 +151,7 @@ impl Outbox {
                 HostKey::OutboxStream { target }.put(position, rows);
             }
         }
+
         self.incarnation = self.incarnation.saturating_add(1).max(now.0);
         HostKey::OutboxIncarnation.put(&self.incarnation, rows);
     }
@@ -145,7 +163,8 @@ impl Outbox {
             .entry(target)
             .or_insert(SendPosition { next: 1, ..SendPosition::default() });
         rows.put(HostKey::OutboxRecord { target, sequence: position.next }.to_bytes(), record);
-        position.next = position.next.saturating_add(1);
+
+        position.next.increase(1);
         self.pending.insert(target);
         HostKey::OutboxStream { target }.put(position, rows);
     }
@@ -161,11 +180,13 @@ impl Outbox {
     /// Deletes the records for `target` up to and including `upto`.
     pub(crate) fn acknowledge(&mut self, target: Destination, upto: u64, rows: &mut Rows) {
         let Some(position) = self.streams.get_mut(&target) else { return };
-        let upto = upto.min(position.next.saturating_sub(1));
+
+        let upto = upto.min(position.next.minus(1));
         while position.acknowledged < upto {
             position.acknowledged = position.first_waiting();
             HostKey::OutboxRecord { target, sequence: position.acknowledged }.delete(rows);
         }
+
         if position.waiting() == 0 {
             self.pending.remove(&target);
         }
@@ -174,15 +195,16 @@ impl Outbox {
 
     /// The streams with pending records.
     pub(crate) fn status(&self) -> Vec<OutboxStatus> {
-        let status = |(target, position): (&Destination, &SendPosition)| OutboxStatus {
-            target: *target,
-            waiting: position.waiting(),
-            first: position.first_waiting(),
-        };
         self.pending
             .iter()
-            .filter_map(|target| self.streams.get_key_value(target))
-            .map(status)
+            .filter_map(|&target| {
+                let position = self.streams.get(&target)?;
+                Some(OutboxStatus {
+                    target,
+                    waiting: position.waiting(),
+                    first: position.first_waiting(),
+                })
+            })
             .collect()
     }
 
@@ -198,20 +220,23 @@ impl Outbox {
         max_bytes: usize,
         rows: &dyn RowSource,
     ) -> Result<Vec<PendingRecord>, StoreFailure> {
-        let (mut records, mut total_bytes) = (Vec::new(), 0_usize);
-        let Some(position) = self.streams.get(&target) else { return Ok(records) };
+        let Some(position) = self.streams.get(&target) else { return Ok(Vec::new()) };
+
         let mut sequence = position.first_waiting();
         let from = HostKey::OutboxRecord { target, sequence }.to_bytes();
         let end = if position.has_former_records() { position.resumed_at } else { position.next };
         let to = HostKey::OutboxRecord { target, sequence: end }.to_bytes();
+
+        let mut records = Vec::new();
+        let mut total_bytes: usize = 0;
         rows.scan(&from, &to, &mut |_, value| {
-            total_bytes = total_bytes.saturating_add(value.len());
+            total_bytes.increase(value.len());
             let is_full = total_bytes > max_bytes && !records.is_empty();
             if is_full || records.len() >= MAX_OUTBOX_BATCH_RECORDS {
                 return false;
             }
             records.push(PendingRecord { sequence, bytes: Bytes::copy_from_slice(value) });
-            sequence = sequence.saturating_add(1);
+            sequence.increase(1);
             true
         })?;
         Ok(records)

@@ -1,10 +1,12 @@
 //! Chooses the first members of new shards. Servers use it for a new cluster, and the command line
 //! for the shards that it adds.
 //!
-//! The rule of zones: no zone holds a majority of a shard's voters, so the shard survives the loss
-//! of any zone. A node without a zone, which is the empty text, shares it with no other.
+//! The rule of zones: no zone contains a majority of a shard's voters, so the shard survives the loss
+//! of any zone. A node without a zone, which is the empty text, counts as being in a zone of its own.
 
 use std::cmp::Reverse;
+
+use crate::count::Count as _;
 
 /// The directory has at most this many voters. The other nodes are its learners.
 pub const MAX_DIRECTORY_VOTERS: usize = 5;
@@ -32,30 +34,38 @@ impl<N> Candidate<N> {
 /// How many of `zones` are `zone`. It is 0 for the empty zone.
 #[must_use]
 pub fn count_in_zone(zones: &[impl AsRef<str>], zone: &str) -> usize {
-    zones.iter().filter(|other| !zone.is_empty() && other.as_ref() == zone).count()
+    if zone.is_empty() {
+        return 0;
+    }
+    zones.iter().filter(|other| other.as_ref() == zone).count()
 }
 
-/// The zone that holds a majority of several voters, given the zone of each.
+/// The zone that contains a majority of several voters, given the zone of each.
 #[must_use]
 pub fn majority_zone(zones: &[impl AsRef<str>]) -> Option<&str> {
-    let is_majority = |zone: &&str| count_in_zone(zones, zone) > (zones.len() / 2).max(1);
-    zones.iter().map(AsRef::as_ref).find(is_majority)
+    let max_minority = (zones.len() / 2).max(1);
+    zones.iter().map(AsRef::as_ref).find(|zone: &&str| count_in_zone(zones, zone) > max_minority)
 }
 
 /// Chooses the members of a new unit, its preferred leader first, and adds them to the loads of
 /// `candidates`. It keeps the rule of zones if that is possible.
 pub fn place_unit<N: Clone>(candidates: &mut [Candidate<N>], replicas: usize) -> Vec<N> {
     let mut free: Vec<(usize, &mut Candidate<N>)> = candidates.iter_mut().enumerate().collect();
-    let (mut members, mut zones) = (Vec::new(), Vec::new());
     // The first node leads the directory, so it comes last among equals.
     free.sort_by_key(|(index, node)| (node.leaders, node.replicas, *index == 0, *index));
+
+    let mut members = Vec::new();
+    let mut zones = Vec::new();
     while members.len() < replicas && !free.is_empty() {
         let (_, chosen) = free.remove(0);
-        chosen.replicas = chosen.replicas.saturating_add(1);
-        chosen.leaders = chosen.leaders.saturating_add(members.is_empty().into());
+        chosen.replicas.increase(1);
+        if members.is_empty() {
+            chosen.leaders.increase(1);
+        }
         members.push(chosen.node.clone());
         zones.push(chosen.zone.clone());
-        // Nodes that lead little are spared, because they are the next leaders.
+
+        // Nodes that lead few units come last, because they will be the leaders of the next ones.
         free.sort_by_key(|(index, node)| {
             let in_zone = count_in_zone(&zones, &node.zone);
             (in_zone >= replicas / 2, node.replicas, in_zone, Reverse(node.leaders), *index)
@@ -72,25 +82,40 @@ pub fn place_unit<N: Clone>(candidates: &mut [Candidate<N>], replicas: usize) ->
 #[must_use]
 pub fn directory_voters<N: Clone>(nodes: &[Candidate<N>]) -> Vec<N> {
     // Of two units, one has a majority of the voters anyway.
-    let unit_of = |position: usize| if nodes.len() > 6 { position / 3 } else { 0 };
-    let mut free: Vec<(usize, &Candidate<N>)> = nodes.iter().enumerate().collect();
-    let (mut voters, mut zones, mut units) = (Vec::new(), Vec::new(), Vec::new());
+    let has_many_units = nodes.len() > 6;
+    let free = nodes.iter().enumerate().map(|(position, node)| {
+        let unit = if has_many_units { position / 3 } else { 0 };
+        (unit, node)
+    });
+    let mut free: Vec<(usize, &Candidate<N>)> = free.collect();
+
+    let mut voters = Vec::new();
+    let mut zones = Vec::new();
+    let mut units = Vec::new();
     while voters.len() < MAX_DIRECTORY_VOTERS && !free.is_empty() {
-        let (position, chosen) = free.remove(0);
-        units.push(unit_of(position));
+        let (unit, chosen) = free.remove(0);
+        units.push(unit);
         voters.push(chosen.node.clone());
         zones.push(chosen.zone.as_str());
-        free.sort_by_key(|(position, node)| {
-            let in_unit = units.iter().filter(|unit| **unit == unit_of(*position)).count();
+
+        free.sort_by_key(|(unit, node)| {
+            let in_unit = units.iter().filter(|other| *other == unit).count();
             (count_in_zone(&zones, &node.zone), in_unit)
         });
     }
-    let is_safe = |count| zones.get(..count).is_some_and(|zones| majority_zone(zones).is_none());
+
     // Four voters tolerate no more failures than three.
-    if voters.len() == 4 || (!is_safe(MAX_DIRECTORY_VOTERS) && is_safe(3)) {
+    let are_three_safer =
+        !survives_zone_loss(&zones, MAX_DIRECTORY_VOTERS) && survives_zone_loss(&zones, 3);
+    if voters.len() == 4 || are_three_safer {
         voters.truncate(3);
     }
     voters
+}
+
+/// Whether there are `count` voters, and no zone contains a majority of the first `count`.
+fn survives_zone_loss(zones: &[&str], count: usize) -> bool {
+    zones.get(..count).is_some_and(|zones| majority_zone(zones).is_none())
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! What a shard remembers of a restore from a backup, and of a recovery after the loss of its majority.
 //!
 //! ```text
-//!  restored  ──> held ───────── an operator releases it ──> running
-//!  recovered ──> read-only ──── an audit unlocks it ──────> running      if its machine asks for that
+//!  restored  ──> suspended ──── `tercet cluster release` ──> running
+//!  recovered ──> read-only ──── an audit unlocks it ───────> running      if its machine asks for that
 //! ```
 //! In both cases the shard continues from a copy that may lack entries which clients have seen. Its
-//! machine learns of that with the first entry that has a time; see [`crate::Machine::resume`].
+//! machine learns of that with the first entry that has a time; see [`crate::Machine::continue_from_copy`].
 
 use crate::Tagged;
 use crate::contract::LoadError;
@@ -16,38 +16,48 @@ use crate::rows::{RowSource, Rows};
 /// How a shard continues from a copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct Resumption {
-    /// The copy is from a backup, so the shard is held.
+    /// The copy is from a backup, so the shard is suspended.
+    #[bilrost(1)]
     pub is_restore: bool,
-    /// The other shards are further than the copy: they may have got records that it has not sent,
+    /// The other shards are ahead of the copy: they may have got records that it has not sent,
     /// and it may lack records that they have sent.
+    #[bilrost(2)]
     pub is_behind: bool,
     /// The time of the last entry in the copy. It is 0 for a shard that begins empty.
+    #[bilrost(3)]
     pub copy_time: TimestampMs,
     /// The number of shards in the cluster, without the directory.
+    #[bilrost(4)]
     pub shard_count: u32,
 }
 
 /// The part of a shard's state that a restore or a recovery sets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct RecoveryState {
-    /// The shard was restored, and does nothing by itself that cannot be undone.
-    pub is_held: bool,
+    /// The shard was restored and is not activated yet: it does nothing by itself that cannot be undone.
+    #[bilrost(1)]
+    pub is_restored: bool,
     /// The shard was recovered, and accepts no commands until it is checked.
+    #[bilrost(2)]
     pub is_read_only: bool,
-    /// The shard was behind the others once. Its inbox then goes on after a gap.
+    /// The shard was behind the others once. Its inbox then skips a gap in the records, and does not wait.
+    #[bilrost(3)]
     pub is_recovered: bool,
     /// The records of other shards that were lost in such gaps.
+    #[bilrost(4)]
     pub lost_records: u64,
     /// When the last gap was found.
+    #[bilrost(5)]
     pub last_gap: TimestampMs,
-    /// What the machine has not learnt yet.
+    /// The resumption that has not been passed to the machine yet.
+    #[bilrost(6)]
     pub(crate) pending: Option<Resumption>,
 }
 
 impl Tagged for RecoveryState {}
 
 impl RecoveryState {
-    /// Reads it from the rows of a shard.
+    /// Reads it from the rows of a shard. Errors: the store failed, or the row does not decode.
     pub fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         Ok(HostKey::Recovery.load(rows)?.unwrap_or_default())
     }
@@ -59,17 +69,18 @@ impl RecoveryState {
 
     /// Whether the machine waits for an entry with a time.
     #[must_use]
-    pub const fn must_resume(&self) -> bool {
+    pub const fn must_continue_from_copy(&self) -> bool {
         self.pending.is_some()
     }
 
     /// Records that the shard continues from a copy. `needs_check` is
     /// [`crate::Machine::IS_CHECKED_AFTER_RECOVERY`].
     pub fn begin(&mut self, resumption: Resumption, needs_check: bool) {
-        let earlier = self.pending.unwrap_or_default();
-        self.is_held |= resumption.is_restore;
+        self.is_restored |= resumption.is_restore;
         self.is_recovered |= resumption.is_behind;
         self.is_read_only |= resumption.is_behind && needs_check;
+
+        let earlier = self.pending.unwrap_or_default();
         self.pending = Some(Resumption {
             is_restore: resumption.is_restore || earlier.is_restore,
             is_behind: resumption.is_behind || earlier.is_behind,

@@ -15,21 +15,43 @@ use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 
+use crate::count::Count as _;
 use crate::declared_keys::DeclaredKeys;
 use crate::hash_index::{HashIndex, Lookup, SortedKeys, sort_keys};
-use crate::ids::ShardId;
-use crate::ids::{BodyRef, Destination};
+use crate::ids::{BodyRef, Destination, ShardId};
 use crate::key::{Key, SortKey};
 use crate::layout::{Layout, Writer};
 
 /// The store cannot be read or written, because the disk fails or the data is damaged. The replica
 /// stops.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoreFailure(pub String);
+pub struct StoreFailure {
+    /// What has failed, as far as the store can tell.
+    pub kind: StoreFailureKind,
+    /// The cause, for an operator.
+    pub message: String,
+}
+
+/// The kind of a [`StoreFailure`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoreFailureKind {
+    /// A file of the store is damaged.
+    Corruption,
+    /// Any other failure.
+    Other,
+}
+
+impl StoreFailure {
+    /// A failure of the kind [`StoreFailureKind::Other`].
+    #[must_use]
+    pub const fn new(message: String) -> Self {
+        Self { kind: StoreFailureKind::Other, message }
+    }
+}
 
 impl core::fmt::Display for StoreFailure {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        write!(f, "the row store failed: {}", self.0)
+        write!(f, "the row store failed: {}", self.message)
     }
 }
 
@@ -121,10 +143,10 @@ impl DeclaredRow {
     /// The change to commit; `Some(None)` is a deletion. Returns `None` if the row is unchanged, or
     /// was both created and deleted in this batch.
     fn change_to_commit(&self) -> Option<Option<&Bytes>> {
-        self.change
-            .as_ref()
-            .map(Option::as_ref)
-            .filter(|value| value.is_some() || self.loaded.is_some())
+        match self.change.as_ref()? {
+            None if self.loaded.is_none() => None,
+            value => Some(value.as_ref()),
+        }
     }
 }
 
@@ -138,7 +160,7 @@ struct WrittenRow {
 impl WrittenRow {
     /// Like [`DeclaredRow::change_to_commit`].
     fn change_to_commit(&self) -> Option<Option<&Bytes>> {
-        Some(self.value.as_ref()).filter(|value| value.is_some() || !self.is_new)
+        if self.is_new && self.value.is_none() { None } else { Some(self.value.as_ref()) }
     }
 }
 
@@ -178,6 +200,7 @@ impl Rows {
     pub fn new(loaded: BTreeMap<Key, Option<Bytes>>) -> Self {
         let declared: Vec<_> =
             loaded.into_iter().map(|(key, loaded)| DeclaredRow::new(key, loaded)).collect();
+
         let mut index = HashIndex::with_capacity(declared.len());
         for (position, row) in declared.iter().enumerate() {
             if let Lookup::Vacant(slot) = index.find(&row.key, |_| false) {
@@ -204,10 +227,12 @@ impl Rows {
         if self.declared.is_empty() {
             return None;
         }
+
         let is_at = |position: usize| self.declared.get(position).is_some_and(|row| row.key == key);
         if let Some(position) = self.declared_keys.find_next(is_at) {
             return Some(position);
         }
+
         match self.index.find(key, is_at) {
             Lookup::Found(position) => Some(position),
             Lookup::Vacant(_) => None,
@@ -278,9 +303,9 @@ impl Rows {
         if let Some(index) = self.index_of(key) {
             return self.get_at(index);
         }
-        let written = self.written.get(key);
-        assert!(written.is_some(), "a command can read only rows that it declared");
-        written.and_then(|row| row.value.as_ref())
+
+        let written = self.written.get(key).expect("a command can read only rows that it declared");
+        written.value.as_ref()
     }
 
     /// As [`Self::get`], for a caller that knows that a row which was neither declared nor written
@@ -312,18 +337,13 @@ impl Rows {
     ///
     /// Invariant: as for [`Self::get_if_known`].
     pub fn append(&mut self, key: &[u8], write: impl FnOnce(&mut Writer)) {
-        let extend = |value: Option<Bytes>| {
-            let mut out = Writer::continuing(value.unwrap_or_default());
-            write(&mut out);
-            Some(out.finish())
-        };
         if let Some(row) = self.declared_mut(key) {
             let value = row.change.take().unwrap_or_else(|| row.loaded.clone());
-            row.change = Some(extend(value));
+            row.change = Some(Some(appended(value, write)));
         } else if let Some(row) = self.written.get_mut(key) {
-            row.value = extend(row.value.take());
+            row.value = Some(appended(row.value.take(), write));
         } else {
-            self.write_undeclared(Key::copy_from_slice(key), extend(None));
+            self.write_undeclared(Key::copy_from_slice(key), Some(appended(None, write)));
         }
     }
 
@@ -336,6 +356,7 @@ impl Rows {
             row.change = Some(Some(value));
             return;
         }
+
         match self.written.entry(key.into()) {
             // The row was deleted earlier in this batch. `is_new` keeps its value, because the
             // store may still have the old row.
@@ -349,7 +370,7 @@ impl Rows {
     /// Like [`Self::add`], but encodes `value`. The key and the value go into a buffer that is
     /// shared with other new rows, which saves allocations.
     pub fn encode_new(&mut self, key: &[u8], value: &impl Layout) {
-        let out = self.new_row_buffer(key.len().saturating_add(value.size_hint()));
+        let out = self.new_row_buffer(key.len().plus(value.size_hint()));
         out.raw(key);
         let key = out.split();
         value.encode(out);
@@ -357,7 +378,7 @@ impl Rows {
         self.add(key, value);
     }
 
-    /// The buffer for new rows, with room for `bytes`.
+    /// The buffer for new rows, with at least `bytes` of spare capacity.
     fn new_row_buffer(&mut self, bytes: usize) -> &mut Writer {
         if self.new_row_buffer.spare_capacity() < bytes {
             let wanted = self.written.len().saturating_mul(ESTIMATED_VALUE_BYTES);
@@ -391,7 +412,9 @@ impl Rows {
     fn write_undeclared(&mut self, key: Key, value: Option<Bytes>) {
         match self.written.entry(key.into()) {
             Entry::Occupied(mut row) => row.get_mut().value = value,
-            Entry::Vacant(vacant) => drop(vacant.insert(WrittenRow { value, is_new: false })),
+            Entry::Vacant(vacant) => {
+                vacant.insert(WrittenRow { value, is_new: false });
+            }
         }
     }
 
@@ -428,7 +451,8 @@ impl Rows {
 
     /// The last posted record, if it is for `target`. The caller can append bytes to it.
     pub fn last_post(&mut self, target: Destination) -> Option<&mut Bytes> {
-        self.posts.last_mut().filter(|(to, _)| *to == target).map(|(_, record)| record)
+        let (last_target, record) = self.posts.last_mut()?;
+        if *last_target == target { Some(record) } else { None }
     }
 
     pub(crate) fn take_posts(&mut self) -> Vec<(Destination, Bytes)> {
@@ -443,6 +467,8 @@ impl Rows {
         let written = self.written.iter();
         let mut written =
             written.filter_map(|(key, row)| Some((key.key(), row.change_to_commit()?))).peekable();
+
+        // Both are sorted, and have no key in common.
         std::iter::from_fn(move || match (declared.peek(), written.peek()) {
             (Some((key, _)), Some((other, _))) if key > other => written.next(),
             (Some(_), _) => declared.next(),
@@ -470,9 +496,18 @@ impl Rows {
             value: change.flatten(),
             is_new: loaded.is_none(),
         });
+
         let written = self.written.into_iter().filter(|(_, row)| row.change_to_commit().is_some());
         let written =
             written.map(|(key, WrittenRow { value, is_new })| RowChange { key, value, is_new });
+
         (declared.chain(written), self.bodies.into_iter())
     }
+}
+
+/// `value`, followed by what `write` writes.
+fn appended(value: Option<Bytes>, write: impl FnOnce(&mut Writer)) -> Bytes {
+    let mut out = Writer::continuing(value.unwrap_or_default());
+    write(&mut out);
+    out.finish()
 }

@@ -16,8 +16,8 @@ pub fn shrink_limits(seed: u64) {
 
 #[cfg(feature = "simulation")]
 fn is_shrunken(name: &str) -> bool {
-    let is_selected = |seed| crate::mix_bits(seed ^ crate::key_hash(name.as_bytes())) & 1 == 1;
-    SEED.get().is_some_and(is_selected)
+    let Some(seed) = SEED.get() else { return false };
+    crate::mix_bits(seed ^ crate::key_hash(name.as_bytes())) & 1 == 1
 }
 
 #[cfg(not(feature = "simulation"))]

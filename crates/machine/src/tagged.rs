@@ -1,9 +1,9 @@
 //! The format that can grow: commands, replies, outbox records and most rows are [bilrost] messages.
 //!
-//! Fields are numbered in the order of their declaration, and a field with the value zero, `None` or
+//! Each field states its tag, as in `#[bilrost(3)]`, and a field with the value zero, `None` or
 //! empty is left out. So equal values have equal bytes, and a type gains a field like this:
 //!
-//! 1. Append it, and let zero mean the old behaviour. Never remove or reorder a field. An enum
+//! 1. Give it the next tag, and let zero mean the old behaviour. Never change or reuse a tag. An enum
 //!    with data has no zero, so a new field that contains one must be an `Option`.
 //! 2. Give it another value only at a new feature level (see [`crate::Machine::required_level`]).
 //!    Until then old and new releases write the same bytes.
@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use crate::layout::{DecodeError, Layout, Reader, Writer};
 
-/// A message that is stored or sent by itself. Its [`Layout`] takes the rest of the input.
+/// A message that is stored or sent by itself. Its [`Layout`] consumes the rest of the input.
 pub trait Tagged: OwnedMessage + Sized {
     /// Whether fields of a newer release are dropped. That is safe only if no state depends on them.
     const IGNORES_UNKNOWN_FIELDS: bool = false;
@@ -39,7 +39,11 @@ impl<T: Tagged> Layout for T {
         let bytes = input.raw(input.left())?;
         let value: T =
             if T::IGNORES_UNKNOWN_FIELDS { decode_known(bytes)? } else { decode_exactly(bytes)? };
-        if value.is_valid() { Ok(value) } else { Err(DecodeError::Invalid("length of a list")) }
+
+        if !value.is_valid() {
+            return Err(DecodeError::Invalid("length of a list"));
+        }
+        Ok(value)
     }
 
     fn size_hint(&self) -> usize {
@@ -51,8 +55,12 @@ impl<T: Tagged> Layout for T {
 pub fn decode_exactly<T: OwnedMessage>(bytes: Bytes) -> Result<T, DecodeError> {
     let length = bytes.len();
     let value: T = decode_known(bytes)?;
+
     // Skipped fields make the value shorter than its input.
-    if value.encoded_len() == length { Ok(value) } else { Err(DecodeError::UnknownField) }
+    if value.encoded_len() != length {
+        return Err(DecodeError::UnknownField);
+    }
+    Ok(value)
 }
 
 /// Decodes a message, and skips the fields that this build does not know.

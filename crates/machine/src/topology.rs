@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::contract::LoadError;
+use crate::count::Count as _;
 use crate::entry::SystemCommand;
 use crate::host_rows::HostKey;
 use crate::ids::ShardId;
@@ -18,6 +19,7 @@ use crate::{Key, Layout as _, Tagged};
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct Unit {
     /// The nodes that initialize its shards. The first one is the preferred leader.
+    #[bilrost(1)]
     pub first_members: Vec<u64>,
 }
 
@@ -25,10 +27,13 @@ pub struct Unit {
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct Topology {
     /// It is 0 until there is a unit.
+    #[bilrost(1)]
     pub shards_per_unit: u32,
     /// In the order of their shards.
+    #[bilrost(2)]
     pub units: Vec<Unit>,
     /// The nodes that have a zone.
+    #[bilrost(3)]
     pub zones: BTreeMap<u64, String>,
 }
 
@@ -42,6 +47,8 @@ impl Topology {
     }
 
     /// Reads it from the rows of a shard. It is empty in all shards but the directory.
+    ///
+    /// Errors: the store failed, or the row does not decode.
     pub fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         Ok(HostKey::Topology.load(rows)?.unwrap_or_default())
     }
@@ -68,17 +75,7 @@ impl Topology {
     pub fn apply(&mut self, command: SystemCommand) -> bool {
         match command {
             SystemCommand::AddUnits { first, shards_per_unit, units } => {
-                let total = self.units.len().saturating_add(units.len());
-                let is_valid = first.0 == self.shard_count().saturating_add(1)
-                    && shards_per_unit > 0
-                    && (self.units.is_empty() || shards_per_unit == self.shards_per_unit)
-                    && total.saturating_mul(shards_per_unit as usize) <= MAX_SHARDS as usize
-                    && units.iter().all(|unit| !unit.first_members.is_empty());
-                if is_valid {
-                    self.shards_per_unit = shards_per_unit;
-                    self.units.extend(units);
-                }
-                is_valid
+                self.add_units(first, shards_per_unit, units)
             }
             SystemCommand::SetZone { node, zone } if zone.is_empty() => {
                 self.zones.remove(&node).is_some()
@@ -89,6 +86,31 @@ impl Topology {
             }
             _ => false,
         }
+    }
+
+    /// Appends units whose shards are numbered from `first`. Returns false, and changes nothing, if those are
+    /// not the next numbers, or the units are invalid.
+    fn add_units(&mut self, first: ShardId, shards_per_unit: u32, units: Vec<Unit>) -> bool {
+        if first.0 != self.shard_count().saturating_add(1) {
+            return false;
+        }
+        if shards_per_unit == 0
+            || (!self.units.is_empty() && shards_per_unit != self.shards_per_unit)
+        {
+            return false;
+        }
+
+        let unit_count = self.units.len().plus(units.len());
+        if unit_count.saturating_mul(shards_per_unit as usize) > MAX_SHARDS as usize {
+            return false;
+        }
+        if units.iter().any(|unit| unit.first_members.is_empty()) {
+            return false;
+        }
+
+        self.shards_per_unit = shards_per_unit;
+        self.units.extend(units);
+        true
     }
 }
 

@@ -1,6 +1,8 @@
-//! Watches the cluster from the outside: a node calls the addresses of the clients, through DNS and the load balancer.
+//! Probes the cluster from the outside: a node calls the addresses that clients use, through DNS and
+//! the load balancer.
 //!
-//! The results only go into its status. They never affect its readiness, or the load balancer would keep itself down.
+//! The results only go into the node's status. They never affect its readiness: otherwise a load balancer
+//! that was down once would find no ready node, and would stay down.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,14 +11,15 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use tercet_http_client::{ClientBuilder, fetch, probe, probe_builder};
+use tercet_http_client::{ClientBuilder, HttpError, fetch, probe, probe_builder};
 use tercet_proto::admin::v1::AddressProbe;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The addresses of a name share it, so that one dead load balancer of two is no failure.
+/// It is divided among the IP addresses of a name, so that one dead load balancer of two is no failure.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const TIMEOUT: Duration = Duration::from_secs(6);
-/// So many probes in a row must fail. A restart of the load balancer is shorter.
+/// A failure is reported after this many probes in a row have failed. A restart of the load balancer
+/// takes less time.
 const MIN_FAILURES: u32 = 3;
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 
@@ -29,13 +32,23 @@ pub enum PublicAddress {
     Grpc(String),
 }
 
+/// Why a probe has failed.
+#[derive(Debug, thiserror::Error)]
+enum ProbeError {
+    #[error(transparent)]
+    Http(#[from] HttpError),
+    #[error("it answers {0}")]
+    Unhealthy(http::StatusCode),
+}
+
 impl PublicAddress {
     fn name(&self) -> &str {
         let (Self::Http(name) | Self::Grpc(name)) = self;
         name
     }
 
-    /// The file that has the address once it has worked. An outage often begins with a restart of the nodes.
+    /// The file in which the address is recorded once it has worked. It must survive a restart, because an
+    /// outage often begins with one.
     fn marker(&self, data_dir: &Path) -> PathBuf {
         data_dir.join(match self {
             Self::Http(_) => "reached-http",
@@ -43,20 +56,23 @@ impl PublicAddress {
         })
     }
 
-    async fn call(&self) -> Result<(), String> {
+    async fn call(&self) -> Result<(), ProbeError> {
         match self {
-            Self::Grpc(address) => probe(&format!("https://{address}"), builder("h2")?).await,
+            Self::Grpc(address) => probe(&format!("https://{address}"), builder("h2")?).await?,
             Self::Http(url) => {
-                let client = builder("http/1.1")?.build().map_err(|error| error.to_string())?;
-                let status =
-                    fetch(client.get(format!("{url}/healthz")), MAX_RESPONSE_BYTES).await?.status();
-                if status.is_success() { Ok(()) } else { Err(format!("it answers {status}")) }
+                let client = builder("http/1.1")?.build().map_err(HttpError::Build)?;
+                let response =
+                    fetch(client.get(format!("{url}/healthz")), MAX_RESPONSE_BYTES).await?;
+                if !response.status().is_success() {
+                    return Err(ProbeError::Unhealthy(response.status()));
+                }
             }
         }
+        Ok(())
     }
 }
 
-fn builder(protocol: &str) -> Result<ClientBuilder, String> {
+fn builder(protocol: &str) -> Result<ClientBuilder, HttpError> {
     Ok(probe_builder(protocol)?.connect_timeout(CONNECT_TIMEOUT).timeout(TIMEOUT))
 }
 
@@ -74,12 +90,13 @@ impl AddressProbes {
     /// Probes these addresses for ever. `data_dir` is that of the node.
     pub async fn run(self, addresses: Vec<PublicAddress>, data_dir: PathBuf) {
         // The HTTP client would use the real network.
-        if !tercet_runtime::is_simulated() {
-            join_all(
-                addresses.iter().map(|address| self.watch(address, address.marker(&data_dir))),
-            )
-            .await;
+        if tercet_runtime::is_simulated() {
+            return;
         }
+
+        let watches =
+            addresses.iter().map(|address| self.watch(address, address.marker(&data_dir)));
+        join_all(watches).await;
     }
 
     async fn watch(&self, address: &PublicAddress, marker: PathBuf) {
@@ -90,9 +107,14 @@ impl AddressProbes {
         let mut failures = 0;
 
         loop {
-            let error = address.call().await.err();
-            failures = if error.is_some() { failures + 1 } else { 0 };
-            has_worked |= error.is_none();
+            let error = address.call().await.err().map(|error| error.to_string());
+            if error.is_some() {
+                failures += 1;
+            } else {
+                failures = 0;
+                has_worked = true;
+            }
+
             if failures == 0 || failures >= MIN_FAILURES {
                 let result = AddressProbe {
                     address: name.to_owned(),

@@ -36,13 +36,16 @@ pub fn add_node_metrics(
     if let Some(bytes) = resident_bytes() {
         page.gauge("resident_memory_bytes", "Memory that this process uses", bytes);
     }
+
     let traffic = replica.peer_traffic();
     page.counter("peer_calls", "Calls to other nodes", traffic.calls.load(Ordering::Relaxed));
     let help = "Bytes of the calls to other nodes and of their responses";
     page.counter("peer_bytes", help, traffic.bytes.load(Ordering::Relaxed));
+
     let help = "Calls and sign-ins with a missing, wrong or expired credential";
     page.counter("authentication_failures", help, failed_authentications());
     page.counter("failed_calls", "Calls that have failed by a fault of the server", failed_calls());
+
     add_tls(page, identity, listeners);
     if let Some(spans) = span_counts() {
         page.gauge("trace_spans_pending", "Spans that wait for export", spans.pending);
@@ -64,17 +67,11 @@ fn resident_bytes() -> Option<u64> {
 pub fn add_health_metrics(page: &mut MetricsPage, report: &HealthReport, problems: &[Problem]) {
     let level = u64::from(!report.is_healthy()) + u64::from(report.is_unavailable);
     page.gauge("cluster_health", "0 healthy, 1 degraded, 2 unavailable", level);
-    // The details and the command are left out: they change, and they name tenants.
-    let series = problems.iter().map(|problem| {
-        let Problem { kind, severity, queue, topic, reason, .. } = problem.clone();
-        let names =
-            [("queue", queue), ("topic", topic)].into_iter().filter(|(_, it)| !it.is_empty());
-        let labels = [("kind", kind), ("severity", severity)].into_iter().chain(names);
-        labels.chain([("reason", reason)]).collect::<Labels>()
-    });
-    let series: BTreeSet<Labels> = series.collect();
+
+    let series: BTreeSet<Labels> = problems.iter().map(problem_labels).collect();
     let help = "1 for each problem that needs attention, in the whole cluster";
     page.gauges("problem", help, series.into_iter().map(|labels| (labels, 1_u64)));
+
     if let Some(backup) = &report.backup {
         let help = "Age of the last backup, or the uptime if there is none";
         page.gauge("backup_age_seconds", help, tercet_telemetry::seconds(backup.age_ms));
@@ -83,6 +80,19 @@ pub fn add_health_metrics(page: &mut MetricsPage, report: &HealthReport, problem
         let help = "Shards that the last backup lacks";
         page.gauge("backup_lacking_shards", help, backup.status.lacks.len() as u64);
     }
+}
+
+/// The labels of a problem. Its details and its command are left out: they change, and they name tenants.
+fn problem_labels(problem: &Problem) -> Labels {
+    let mut labels = vec![("kind", problem.kind.clone()), ("severity", problem.severity.clone())];
+    if !problem.queue.is_empty() {
+        labels.push(("queue", problem.queue.clone()));
+    }
+    if !problem.topic.is_empty() {
+        labels.push(("topic", problem.topic.clone()));
+    }
+    labels.push(("reason", problem.reason.clone()));
+    labels
 }
 
 fn add_shards(page: &mut MetricsPage, shards: &[ShardStatus]) {
@@ -107,9 +117,12 @@ fn add_shards(page: &mut MetricsPage, shards: &[ShardStatus]) {
     gauge("shard_repairing", "1 while a damaged replica is repaired from its peers", |status| {
         status.repairing.is_some().into()
     });
+
     let halted = shards.iter().map(|status| {
         let mut labels = shard_label(status.shard);
-        labels.extend(status.halted.clone().map(|reason| ("reason", reason)));
+        if let Some(reason) = &status.halted {
+            labels.push(("reason", reason.clone()));
+        }
         (labels, u64::from(status.halted.is_some()))
     });
     page.gauges("shard_halted", "1 while the replica applies no entries", halted);
@@ -118,8 +131,10 @@ fn add_shards(page: &mut MetricsPage, shards: &[ShardStatus]) {
 fn add_disk(page: &mut MetricsPage, replica: &RaftNode) {
     let fsyncs = FsyncMetric(replica.recent_fsyncs().durations());
     page.register("fsync_duration_seconds", "Duration of the fsyncs of the log", fsyncs);
+
     let (free_bytes, _) = replica.disk();
     page.gauge("disk_free_bytes", "Free space on the data disk", free_bytes);
+
     let scrub = replica.scrub_stats();
     page.counter("scrub_read_bytes", "Bytes read to verify their checksums", scrub.bytes);
     page.counter(
@@ -133,6 +148,7 @@ fn add_disk(page: &mut MetricsPage, replica: &RaftNode) {
 
 fn add_tls(page: &mut MetricsPage, identity: &TlsIdentity, listeners: &[&Acceptor]) {
     let Some(status) = identity.status() else { return };
+
     let lifetimes =
         [("node", status.own_seconds_left), ("authority", status.authority_seconds_left)];
     page.gauges(
@@ -141,9 +157,11 @@ fn add_tls(page: &mut MetricsPage, identity: &TlsIdentity, listeners: &[&Accepto
         lifetimes
             .map(|(name, seconds_left)| (vec![("certificate", name.to_owned())], seconds_left)),
     );
+
     page.counter("tls_reloads", "Reloads of changed certificate files", status.renewed);
     let help = "1 while the newest certificate files are invalid and the old ones stay in use";
     page.gauge("tls_reload_failed", help, u64::from(status.reload_error.is_some()));
+
     page.counters(
         "tls_refused",
         "Connections refused in the TLS handshake",

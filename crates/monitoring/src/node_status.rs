@@ -17,7 +17,7 @@ pub fn node_status(
     name: fn(u64) -> String,
     kind: fn(ShardId) -> ShardKind,
 ) -> StatusReply {
-    let (p50_us, p99_us, count) = replica.fsyncs();
+    let tercet_replica::FsyncSummary { p50_us, p99_us, count } = replica.fsyncs();
     let (disk_free_bytes, disk_bytes) = replica.disk();
     let disk_health = match replica.disk_health() {
         tercet_replica::DiskHealth::Healthy => DiskHealth::Healthy,
@@ -26,15 +26,18 @@ pub fn node_status(
         tercet_replica::DiskHealth::Hanging => DiskHealth::Hanging,
     };
     let ScrubStats { bytes, damaged, passed_ms } = replica.scrub_stats();
+
     let topology = replica.topology();
     let mut shards = replica.status();
     shards.retain(|status| !status.is_non_member);
-    let is_remote = |id: &u32| shards.iter().all(|status| status.shard.0 != *id);
-    let remote_shards = (0..=topology.shard_count()).filter(is_remote).collect();
+    let remote_shards = (0..=topology.shard_count())
+        .filter(|id| shards.iter().all(|status| status.shard.0 != *id))
+        .collect();
     let link_faults = replica.link_faults().into_iter().map(|fault| LinkFault {
         node: name(fault.node),
         relay: fault.relay.map(name).unwrap_or_default(),
     });
+
     StatusReply {
         node: name(replica.node()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -85,15 +88,17 @@ fn shard_status(
         tercet_replica::Role::Learner => Role::Learner,
         tercet_replica::Role::Stopped => Role::Stopped,
     };
+
     let voters = status.voters;
-    let member = |(node, grpc, matched_index): (u64, String, Option<u64>)| Member {
-        node: name(node),
-        grpc,
-        is_voter: voters.contains(&node),
-        matched_index,
-        is_behind: status.lagging.contains(&node),
-        zone: topology.zones.get(&node).cloned().unwrap_or_default(),
-    };
+    let members = status.members.into_iter().map(|member| Member {
+        node: name(member.node),
+        grpc: member.address,
+        is_voter: voters.contains(&member.node),
+        matched_index: member.matched,
+        is_behind: status.lagging.contains(&member.node),
+        zone: topology.zones.get(&member.node).cloned().unwrap_or_default(),
+    });
+
     ShardStatus {
         shard: status.shard.0,
         kind: kind(status.shard).into(),
@@ -110,18 +115,19 @@ fn shard_status(
         snapshot_error: status.snapshot_error.unwrap_or_default(),
         feature_level: status.feature_level,
         read_only: status.recovery.is_read_only,
-        restored: status.recovery.is_held,
+        restored: status.recovery.is_restored,
         recovered: status.recovery.is_recovered,
         lost_records: status.recovery.lost_records,
         last_gap_ms: status.recovery.last_gap.0,
         last_term: status.last_term,
         time_ms: status.time.0,
-        members: status.members.into_iter().map(member).collect(),
+        members: members.collect(),
         cut_off: status.health.is_cut_off,
         stalled: status.health.is_stalled,
         lacks_space: status.health.lacks_space,
         behind: status.health.is_behind,
-        held: status.is_held,
+        // The API calls a shard `held` while expiry and overdue schedules are suspended after a time jump.
+        held: status.is_expiry_suspended,
         time_ahead: status.is_time_ahead,
     }
 }

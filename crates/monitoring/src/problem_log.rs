@@ -7,9 +7,9 @@ use tercet_admin::problem_list::{CRITICAL, subject_of};
 use tercet_proto::admin::v1::Problem;
 use tracing::Level;
 
-/// The time between two looks at the problems. A shorter problem may leave no line.
+/// The time between two checks of the problems. A shorter problem may not be logged.
 pub const PROBLEM_LOG_INTERVAL: Duration = Duration::from_secs(15);
-/// So many beginnings, and so many ends, are logged at one look. The others follow at the next.
+/// One check logs at most this many beginnings, and this many ends. The next check logs the others.
 const MAX_LINES: usize = 50;
 
 /// The problems whose beginnings were logged.
@@ -22,16 +22,21 @@ pub struct ProblemLog {
 impl ProblemLog {
     /// Logs how `problems` differ from the last ones.
     pub fn update(&mut self, problems: &[Problem]) {
+        // A problem whose level has changed is logged as a new one.
         let mut ended = self.levels.clone();
-        let begun: Vec<&Problem> =
-            problems.iter().filter(|it| ended.remove(&it.reason) != Some(level_of(it))).collect();
+        let mut begun = Vec::new();
+        for problem in problems {
+            if ended.remove(&problem.reason) != Some(level_of(problem)) {
+                begun.push(problem);
+            }
+        }
 
         for problem in begun.into_iter().take(MAX_LINES) {
             log(level_of(problem), &problem.reason, "begun");
             self.levels.insert(problem.reason.clone(), level_of(problem));
         }
 
-        // Whoever sees a beginning also sees its end.
+        // An end has the level of its beginning, so that a filter by level shows both or neither.
         for (reason, level) in ended.into_iter().take(MAX_LINES) {
             log(level, &reason, "ended");
             self.levels.remove(&reason);
@@ -39,7 +44,8 @@ impl ProblemLog {
     }
 }
 
-/// Many idle queues must not hide an incident from whoever reads only the warnings.
+/// The problems of single queues are only `INFO`, so that many of them cannot hide an incident among the
+/// warnings.
 fn level_of(problem: &Problem) -> Level {
     if problem.severity == CRITICAL {
         Level::ERROR

@@ -49,6 +49,7 @@ impl Proposal<'_> {
         let receive = SpanBuilder::from_name("queue.receive")
             .with_kind(SpanKind::Server)
             .with_attributes([KeyValue::new("messaging.destination.name", queue.to_owned())]);
+
         let ended = Instant::now();
         self.record_in(&record_span(receive, &parent, self.began..ended, Status::Unset), ended);
     }
@@ -60,6 +61,7 @@ impl Proposal<'_> {
         let propose =
             SpanBuilder::from_name("propose").with_attributes([shard].into_iter().chain(index));
         let propose = record_span(propose, parent, self.began..ended, status);
+
         // The local fsync may not have ended yet, because the two other replicas can commit an
         // entry without this one.
         if let Some(fsync) = self.index.and_then(|index| self.fsyncs.of(self.shard, index)) {
@@ -76,8 +78,10 @@ fn record_span(
     time: Range<Instant>,
     status: Status,
 ) -> Context {
-    let (now, wall_now) = (Instant::now(), opentelemetry::time::now());
+    let now = Instant::now();
+    let wall_now = opentelemetry::time::now();
     let wall_time = |at| wall_now - now.saturating_duration_since(at);
+
     let span = span.with_start_time(wall_time(time.start));
     let context = parent.with_span(span.start_with_context(&global::tracer(SCOPE), parent));
     context.span().set_status(status);

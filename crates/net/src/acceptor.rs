@@ -1,12 +1,13 @@
 //! Accepts connections: performs the TLS handshake, or rejects the connection and logs the reason.
 
 use std::io::Error as IoError;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use tercet_tls::{CertReloader, HANDSHAKE_TIMEOUT, Protocol, describe};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -16,7 +17,6 @@ use crate::listeners::is_loopback;
 use crate::peer_stream::PeerStream;
 use crate::proxies::{ProxyNetwork, TrustedProxies};
 use crate::socket::Socket;
-use tercet_tls::{CertReloader, HANDSHAKE_TIMEOUT, Protocol, describe};
 
 /// Accepts connections of one listener. Clones share their counters.
 #[derive(Clone, Debug)]
@@ -52,18 +52,17 @@ impl Acceptor {
             protocol,
             allows_anonymous,
         });
-        let proxies = TrustedProxies::default();
         Self {
             name,
             tls,
-            proxies,
+            proxies: TrustedProxies::default(),
             is_only_for_proxies: false,
             refused: Arc::default(),
             logged_at: Arc::default(),
         }
     }
 
-    /// Lets the proxies in these networks name their clients.
+    /// Trusts the proxies in these networks to report the addresses of their clients.
     #[must_use]
     pub fn behind(self, proxies: &[ProxyNetwork]) -> Self {
         Self { proxies: TrustedProxies::new(proxies), ..self }
@@ -100,7 +99,8 @@ impl Acceptor {
 
     /// Performs the handshake. Returns `None` if the connection was rejected.
     pub async fn open(&self, stream: impl Into<Socket>) -> Option<PeerStream> {
-        let (mut stream, proxies): (Socket, _) = (stream.into(), self.proxies.clone());
+        let mut stream: Socket = stream.into();
+        let proxies = self.proxies.clone();
         if let Some(peer) = stream.peer_address()
             && !self.admits(peer.ip())
         {
@@ -114,6 +114,7 @@ impl Acceptor {
             }
             return None;
         }
+
         let Some(tls) = &self.tls else { return Some(PeerStream::plain(stream, proxies)) };
         let config = tls.certificates.server(tls.protocol, tls.allows_anonymous)?;
         let address = stream.peer_address();
@@ -132,6 +133,7 @@ impl Acceptor {
                 return None;
             }
         };
+
         // Port scans and health checks close at once; they are not logged.
         if error.kind() != std::io::ErrorKind::UnexpectedEof {
             self.record_rejection(address, &describe(&error));
@@ -141,8 +143,9 @@ impl Acceptor {
     }
 
     /// Counts a rejected connection, and logs at most one in each [`LOG_INTERVAL`].
-    fn record_rejection(&self, address: Option<std::net::SocketAddr>, why: &str) {
+    fn record_rejection(&self, address: Option<SocketAddr>, why: &str) {
         let refused = self.refused.fetch_add(1, Ordering::Relaxed) + 1;
+
         let mut logged_at = self.logged_at.lock();
         if logged_at.is_none_or(|logged_at| logged_at.elapsed() >= LOG_INTERVAL) {
             *logged_at = Some(Instant::now());
@@ -168,6 +171,7 @@ async fn drain(mut stream: Socket) {
         }
         Ok::<_, IoError>(())
     };
+
     // After the timeout the connection is closed anyway.
     let _ = timeout(DRAIN_TIMEOUT, read).await;
 }

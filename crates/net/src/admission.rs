@@ -2,15 +2,16 @@
 //!
 //! A call waits for about as long as the server needs to finish the calls that are running (Little's
 //! law). So a call that may wait for 300 ms is admitted while no more calls are running than have
-//! finished in the last 300 ms. That holds for any bottleneck, also one on another node, and needs
+//! finished in the last 300 ms. That is true for any bottleneck, also one on another node, and needs
 //! no setting for the speed of the machine.
 //!
 //! An idle server has finished nothing, and would refuse a burst. So nothing is refused while few
 //! calls are *late*.
 //!
-//! A refusal is not free. Clients that retry at once would fill the server with them. So refusals are paced: they
-//! leave at a fixed share of the rate of answers, and are held until their turn. A connection of HTTP/1 has one call at
-//! a time, so that slows its client. Source: the generic cell rate algorithm.
+//! Refusing a call costs time too, and clients that retry at once would keep the server busy with
+//! refusals. So refusals are rate-limited to a fixed share of the rate of answers, and each is delayed
+//! until its turn. An HTTP/1 connection has one call at a time, so the delay is backpressure on its
+//! client. Source: the generic cell rate algorithm.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,12 +31,12 @@ const MAX_LATE_CALLS: u64 = 32;
 
 /// One call is refused for each this many that finish. A refusal costs up to a third of an answer.
 const FINISHED_PER_REFUSAL: u64 = 3;
-/// The pace of refusals if few calls finish, as during an election.
+/// The minimum rate of refusals. It applies if few calls finish, as during an election.
 const MIN_REFUSALS_PER_S: u32 = 250;
-/// The refusals of this time may leave at once.
+/// The burst of the rate limit: as many refusals as the rate allows in this time are not delayed.
 const REFUSAL_BURST: Duration = Duration::from_millis(500);
-/// No refusal is held for longer, whatever the pace. It is far below the timeouts of the AWS SDKs.
-const MAX_HOLD: Duration = Duration::from_secs(4);
+/// No refusal is delayed for longer, whatever the rate. It is far below the timeouts of the AWS SDKs.
+const MAX_REFUSAL_DELAY: Duration = Duration::from_secs(4);
 
 /// The recent calls of a server, or of one of its clients. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -56,7 +57,7 @@ struct RecentCalls {
     slots: [Slot; SLOTS],
     /// The start of the newest slot.
     newest: Instant,
-    /// When all refusals so far would have left at their pace, without a burst.
+    /// When the last refusal so far would be answered under the rate limit, without a burst.
     paced_until: Instant,
 }
 
@@ -69,33 +70,41 @@ struct Slot {
 }
 
 impl Admission {
-    /// Whether a new call should be served, if it may wait for `max_wait` on average. A call with a
-    /// longer one is shed later. A `max_wait` near one second or above admits almost every call.
+    /// Whether a new call should be served, if it may wait for `max_wait` on average. The longer that is,
+    /// the later calls are shed. A `max_wait` near one second or above admits almost every call.
     #[must_use]
     pub fn admits(&self, max_wait: Duration) -> bool {
         let mut calls = self.0.lock();
         let slots = calls.advance();
-        let running_since = |age| slots.iter().skip(age).map(|slot| slot.running).sum::<u64>();
-        let finished = slots.iter().take(slots_in(max_wait) + 1).map(|slot| slot.finished);
-        running_since(LATE_SLOTS) <= MAX_LATE_CALLS || running_since(0) < finished.sum()
+
+        let late: u64 = slots.iter().skip(LATE_SLOTS).map(|slot| slot.running).sum();
+        if late <= MAX_LATE_CALLS {
+            return true;
+        }
+
+        let running: u64 = slots.iter().map(|slot| slot.running).sum();
+        let finished: u64 =
+            slots.iter().take(slots_in(max_wait) + 1).map(|slot| slot.finished).sum();
+        running < finished
     }
 
     /// Counts a refusal, and returns how long to wait before it is answered.
     #[must_use]
-    pub fn hold_for_refusal(&self) -> Duration {
+    pub fn refusal_delay(&self) -> Duration {
         let mut calls = self.0.lock();
         let finished: u64 = calls.advance().iter().map(|slot| slot.finished).sum();
         let per_s = u32::try_from(finished / FINISHED_PER_REFUSAL).unwrap_or(u32::MAX);
         let interval = Duration::from_secs(1) / per_s.max(MIN_REFUSALS_PER_S);
+
         let now = Instant::now();
         let paced_until =
-            (calls.paced_until.max(now) + interval).min(now + REFUSAL_BURST + MAX_HOLD);
+            (calls.paced_until.max(now) + interval).min(now + REFUSAL_BURST + MAX_REFUSAL_DELAY);
         calls.paced_until = paced_until;
         paced_until.saturating_duration_since(now + REFUSAL_BURST)
     }
 
-    /// Counts a call. Leave out calls that wait on purpose, such as long polls, and those whose
-    /// duration a stranger controls.
+    /// Counts a call. Do not count calls that wait on purpose, such as long polls, or those whose
+    /// duration an unauthenticated client controls.
     pub fn begin(&self) -> RunningCall {
         let mut calls = self.0.lock();
         calls.advance()[0].running += 1;
@@ -133,7 +142,7 @@ impl RecentCalls {
             self.newest += SLOT * u32::try_from(passed).unwrap_or(u32::MAX);
             let forgotten = passed.min(SLOTS);
             self.slots.rotate_right(forgotten);
-            self.slots.iter_mut().take(forgotten).for_each(|slot| *slot = Slot::default());
+            self.slots[..forgotten].fill(Slot::default());
         }
         &mut self.slots
     }
@@ -216,14 +225,14 @@ mod tests {
         let mut server = Server::new(30);
         server.offer(30, STEPS_PER_S).await;
         // 3,000 calls have finished in the last second.
-        let holds: Vec<_> = (0..10_000).map(|_| server.admission.hold_for_refusal()).collect();
+        let delays: Vec<_> = (0..10_000).map(|_| server.admission.refusal_delay()).collect();
         let leaving_within =
-            |s| holds.iter().filter(|hold| **hold <= Duration::from_secs(s)).count();
+            |s| delays.iter().filter(|delay| **delay <= Duration::from_secs(s)).count();
         assert!((450..=550).contains(&leaving_within(0)), "{}", leaving_within(0));
         assert!((2_300..=2_700).contains(&leaving_within(2)), "{}", leaving_within(2));
-        assert_eq!(holds.last(), Some(&MAX_HOLD));
-        advance(MAX_HOLD + REFUSAL_BURST).await;
-        assert!(server.admission.hold_for_refusal().is_zero());
+        assert_eq!(delays.last(), Some(&MAX_REFUSAL_DELAY));
+        advance(MAX_REFUSAL_DELAY + REFUSAL_BURST).await;
+        assert!(server.admission.refusal_delay().is_zero());
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,8 +2,8 @@
 //! request bodies or of responses. Others count connections.
 //!
 //! A [`SharedBudget`] limits each caller to a part of the total, its *share*, so that no caller can
-//! starve the others. A caller also leaves as much of the total free as it uses, so a few callers
-//! together cannot take all of it. Nothing waits for a budget: the request is rejected, and the
+//! starve the others. A caller must also leave as much of the total free as it uses itself, so a few
+//! callers together cannot take all of it. Nothing waits for a budget: the request is rejected, and the
 //! client retries.
 
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ pub struct Budget {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BudgetId(usize);
 
-/// Bytes taken from a budget; returned on drop.
+/// Bytes that are reserved in a budget. They are freed on drop.
 #[derive(Debug)]
 pub struct BudgetPermit {
     budget: Budget,
@@ -57,13 +57,16 @@ impl Budget {
         Self { used: Arc::default(), max_bytes, total: None }
     }
 
-    /// Takes `bytes`. Returns `None` if the budget has fewer left.
+    /// Reserves `bytes`. Returns `None` if the budget has fewer left.
     #[must_use]
-    pub fn hold(&self, bytes: usize) -> Option<BudgetPermit> {
-        self.take(bytes).then(|| BudgetPermit { budget: self.clone(), bytes })
+    pub fn try_reserve(&self, bytes: usize) -> Option<BudgetPermit> {
+        if !self.reserve_bytes(bytes) {
+            return None;
+        }
+        Some(BudgetPermit { budget: self.clone(), bytes })
     }
 
-    /// Bytes taken at the moment.
+    /// Bytes that are reserved at the moment.
     #[must_use]
     pub fn used_bytes(&self) -> usize {
         self.used.load(Ordering::Relaxed)
@@ -73,28 +76,35 @@ impl Budget {
         BudgetId(Arc::as_ptr(&self.used).addr())
     }
 
-    fn take(&self, bytes: usize) -> bool {
-        let Some(used) = self.take_leaving(bytes, 0) else { return false };
-        if self.total.as_ref().is_some_and(|total| total.take_leaving(bytes, used).is_none()) {
+    /// Reserves `bytes` in this budget and in the total, or in neither.
+    fn reserve_bytes(&self, bytes: usize) -> bool {
+        let Some(used) = self.reserve_with_headroom(bytes, 0) else { return false };
+
+        // A caller must leave as much of the total free as it uses itself.
+        if let Some(total) = &self.total
+            && total.reserve_with_headroom(bytes, used).is_none()
+        {
             self.used.fetch_sub(bytes, Ordering::Relaxed);
             return false;
         }
         true
     }
 
-    /// Takes `bytes` from this budget alone, if `free` bytes stay. Returns the bytes in use.
-    fn take_leaving(&self, bytes: usize, free: usize) -> Option<usize> {
-        let max_bytes = self.max_bytes.saturating_sub(free);
-        let add =
-            |used: usize| used.checked_add(bytes).filter(|used| *used <= max_bytes || bytes == 0);
-        let before = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
-        Some(before + bytes)
+    /// Reserves `bytes` in this budget alone, if `headroom` bytes stay free. Returns the bytes in use
+    /// afterwards. Reserving nothing always succeeds.
+    fn reserve_with_headroom(&self, bytes: usize, headroom: usize) -> Option<usize> {
+        let max_bytes = self.max_bytes.saturating_sub(headroom);
+        let before = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
+            let after = used.checked_add(bytes)?;
+            if after <= max_bytes || bytes == 0 { Some(after) } else { None }
+        });
+        Some(before.ok()? + bytes)
     }
 
-    fn release(&self, bytes: usize) {
+    fn free(&self, bytes: usize) {
         self.used.fetch_sub(bytes, Ordering::Relaxed);
         if let Some(total) = &self.total {
-            total.release(bytes);
+            total.free(bytes);
         }
     }
 }
@@ -106,18 +116,20 @@ impl BudgetPermit {
         Self { budget: budget.clone(), bytes: 0 }
     }
 
-    /// Takes more bytes. Returns false, and takes none, if the budget is exhausted.
+    /// Reserves more bytes. Returns false, and reserves none, if the budget is exhausted.
     pub fn grow(&mut self, bytes: usize) -> bool {
-        let is_taken = self.budget.take(bytes);
-        self.bytes += if is_taken { bytes } else { 0 };
-        is_taken
+        if !self.budget.reserve_bytes(bytes) {
+            return false;
+        }
+        self.bytes += bytes;
+        true
     }
 
-    /// Releases everything above `bytes`.
+    /// Frees everything above `bytes`.
     pub fn shrink_to(&mut self, bytes: usize) {
         let excess = self.bytes.saturating_sub(bytes);
         if excess > 0 {
-            self.budget.release(excess);
+            self.budget.free(excess);
             self.bytes -= excess;
         }
     }
@@ -149,12 +161,18 @@ impl SharedBudget {
         if let Some(share) = shares.by_caller.get(caller) {
             return share.clone();
         }
+
+        // A share is unused if only the map refers to it.
         if shares.by_caller.len() >= shares.prune_at {
             shares.by_caller.retain(|_, share| Arc::strong_count(&share.used) > 1);
             shares.prune_at = 2 * shares.by_caller.len();
         }
-        let (total, max_bytes) = (Some(Arc::clone(&self.total)), self.share_bytes);
-        let share = Budget { used: Arc::default(), max_bytes, total };
+
+        let share = Budget {
+            used: Arc::default(),
+            max_bytes: self.share_bytes,
+            total: Some(Arc::clone(&self.total)),
+        };
         shares.by_caller.insert(caller.to_owned(), share.clone());
         share
     }
@@ -162,7 +180,10 @@ impl SharedBudget {
     /// The share of an IP address, for callers that have not authenticated.
     #[must_use]
     pub fn of_address(&self, address: Option<IpAddr>) -> Budget {
-        self.of(&address.map_or_else(String::new, |address| client_key(address).to_string()))
+        match address {
+            Some(address) => self.of(&client_key(address).to_string()),
+            None => self.of(""),
+        }
     }
 }
 
@@ -185,18 +206,18 @@ mod tests {
     fn each_caller_is_limited_by_its_share_and_by_the_total() {
         let shares = SharedBudget::new(100, 40);
         let (one, two, three) = (shares.of("one"), shares.of("two"), shares.of("three"));
-        let permit = one.hold(40).expect("its share");
+        let permit = one.try_reserve(40).expect("its share");
         assert!(
-            one.hold(1).is_none() && shares.of("one").hold(1).is_none(),
+            one.try_reserve(1).is_none() && shares.of("one").try_reserve(1).is_none(),
             "the share is exhausted"
         );
-        assert!(two.hold(31).is_none(), "a caller leaves as much free as it uses");
-        let others = [two.hold(30), three.hold(15)];
+        assert!(two.try_reserve(31).is_none(), "a caller leaves as much free as it uses");
+        let others = [two.try_reserve(30), three.try_reserve(15)];
         assert!(others.iter().all(Option::is_some));
-        assert!(three.hold(1).is_none() && shares.of("four").hold(7).is_some());
+        assert!(three.try_reserve(1).is_none() && shares.of("four").try_reserve(7).is_some());
         assert_eq!(three.used_bytes(), 15, "a failed request takes nothing");
         drop(permit);
-        assert!(three.hold(20).is_some());
+        assert!(three.try_reserve(20).is_some());
         drop((one, two, three, others));
         assert_eq!(shares.whole().used_bytes(), 0);
     }
@@ -204,9 +225,9 @@ mod tests {
     #[test]
     fn unused_shares_are_removed_and_used_ones_kept() {
         let budget = SharedBudget::new(100, 40);
-        let _permit = budget.of("active").hold(40).expect("the share is unused");
+        let _permit = budget.of("active").try_reserve(40).expect("the share is unused");
         for caller in 0..100 {
-            assert!(budget.of(&caller.to_string()).hold(1).is_some());
+            assert!(budget.of(&caller.to_string()).try_reserve(1).is_some());
         }
         assert!(budget.shares.lock().by_caller.len() <= 2);
         assert_eq!(budget.of("active").used_bytes(), 40);
@@ -220,9 +241,9 @@ mod tests {
             ("10.0.0.1", "::ffff:10.0.0.1", "10.0.0.2"),
             ("2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"),
         ] {
-            let _permit = share_of(address).hold(40).expect("the share is unused");
-            assert!(share_of(same_client).hold(1).is_none(), "{same_client}");
-            assert!(share_of(other_client).hold(1).is_some(), "{other_client}");
+            let _permit = share_of(address).try_reserve(40).expect("the share is unused");
+            assert!(share_of(same_client).try_reserve(1).is_none(), "{same_client}");
+            assert!(share_of(other_client).try_reserve(1).is_some(), "{other_client}");
         }
     }
 }

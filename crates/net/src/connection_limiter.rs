@@ -5,11 +5,11 @@
 //! the protected connections of clients, so nodes and probes can always connect.
 //!
 //! A protected connection has an *owner*: the first caller that authenticated on it. When clients
-//! have reached their limit, the owner with the most connections gives up one for each new
-//! connection of another owner.
+//! have reached their limit, each new connection of another owner takes the protection from one
+//! connection of the owner with the most.
 //!
 //! An unprotected connection that has transferred more than a handshake and a small request belongs
-//! to a *stranger*. It may hold large buffers, so these connections have a lower limit.
+//! to a *stranger*. It may have large buffers, so these connections have a lower limit.
 //!
 //! Addresses have no limit of their own, because a load balancer has one address for all clients.
 //!
@@ -91,7 +91,7 @@ struct Owners {
     count: usize,
     by_name: BTreeMap<Arc<str>, BTreeSet<u64>>,
     by_count: BTreeSet<(usize, Arc<str>)>,
-    /// The owners that are nodes. They do not give way to clients.
+    /// The owners that are nodes. Up to [`MAX_CONNECTIONS_PER_NODE`], clients cannot displace them.
     nodes: BTreeSet<String>,
 }
 
@@ -100,12 +100,15 @@ impl Owners {
         self.by_name.get(owner).map_or(0, BTreeSet::len)
     }
 
+    /// Changes the connections of an owner, and keeps the count and the index by count up to date.
     fn change<T>(&mut self, owner: &Arc<str>, change: impl FnOnce(&mut BTreeSet<u64>) -> T) -> T {
         let mut ids = self.by_name.remove(owner).unwrap_or_default();
         self.by_count.remove(&(ids.len(), Arc::clone(owner)));
         self.count -= ids.len();
+
         let result = change(&mut ids);
         self.count += ids.len();
+
         if !ids.is_empty() {
             self.by_count.insert((ids.len(), Arc::clone(owner)));
             self.by_name.insert(Arc::clone(owner), ids);
@@ -115,11 +118,14 @@ impl Owners {
 
     /// Removes the oldest connection of the largest owner, if that owner has more than `count`.
     fn take_from_largest(&mut self, count: usize) -> Option<u64> {
-        let gives_way = |(count, owner): &&(usize, Arc<str>)| {
-            *count > MAX_CONNECTIONS_PER_NODE || !self.nodes.contains(&**owner)
-        };
-        let (_, owner) =
-            self.by_count.iter().rfind(gives_way).filter(|(largest, _)| *largest > count)?.clone();
+        let (largest, owner) = self.by_count.iter().rfind(|(connections, owner)| {
+            *connections > MAX_CONNECTIONS_PER_NODE || !self.nodes.contains(&**owner)
+        })?;
+        if *largest <= count {
+            return None;
+        }
+
+        let owner = Arc::clone(owner);
         self.change(&owner, BTreeSet::pop_first)
     }
 }
@@ -139,7 +145,9 @@ impl EvictionOrder {
 
     fn remove(&mut self, id: u64, client: IpAddr) {
         self.all.remove(&id);
-        if self.by_client.get_mut(&client).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
+
+        let Some(ids) = self.by_client.get_mut(&client) else { return };
+        if ids.remove(&id) && ids.is_empty() {
             self.by_client.remove(&client);
         }
     }
@@ -147,7 +155,10 @@ impl EvictionOrder {
     /// The oldest connection of `client`, if that address has many in this set.
     fn excess_of(&self, client: IpAddr) -> Option<u64> {
         let ids = self.by_client.get(&client)?;
-        ids.first().copied().filter(|_| ids.len() >= MAX_STRANGERS_PER_ADDRESS)
+        if ids.len() < MAX_STRANGERS_PER_ADDRESS {
+            return None;
+        }
+        ids.first().copied()
     }
 
     fn oldest(&self) -> Option<u64> {
@@ -156,11 +167,13 @@ impl EvictionOrder {
 }
 
 impl Connections {
-    /// Finds room for another protected connection of an owner that has `count`.
+    /// Returns whether an owner with `count` protected connections may have another one. At the limit,
+    /// a connection of a larger owner loses its protection for it.
     fn make_protected_room(&mut self, count: usize) -> bool {
         if self.protected.count < self.max_protected {
             return true;
         }
+
         let Some(id) = self.protected.take_from_largest(count + 1) else { return false };
         if let Some(open) = self.open.get(&id) {
             self.unprotected.insert(id, open.client);
@@ -175,18 +188,21 @@ impl Connections {
         Some(connection)
     }
 
-    fn evict(&mut self, id: Option<u64>) {
-        let connection = id.and_then(|id| self.remove(id));
-        for signal in connection.into_iter().flat_map(|connection| connection.signals) {
+    fn evict(&mut self, id: u64) {
+        let Some(connection) = self.remove(id) else { return };
+        for signal in connection.signals {
             // Fails if the connection is just being closed.
             let _ = signal.send(());
         }
     }
 
-    /// Evicts a connection for a new one of `client`. A flood from one address evicts its own.
+    /// Evicts a connection for a new one of `client`. An address with many connections loses one of its own.
     fn make_room(&mut self, client: IpAddr) {
         let order = &self.unprotected;
-        self.evict(order.excess_of(client).or_else(|| order.oldest()));
+        if let Some(victim) = order.excess_of(client).or_else(|| order.oldest()) {
+            self.evict(victim);
+        }
+
         if self.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= FULL_LOG_INTERVAL) {
             self.logged_at = Some(Instant::now());
             tracing::warn!(
@@ -199,14 +215,20 @@ impl Connections {
 
     fn add_stranger(&mut self, id: u64) {
         let Some(client) = self.open.get(&id).map(|open| open.client) else { return };
-        let oldest = self.strangers.oldest().filter(|_| self.strangers.all.len() >= MAX_STRANGERS);
-        self.evict(self.strangers.excess_of(client).or(oldest));
+
+        if let Some(victim) = self.strangers.excess_of(client) {
+            self.evict(victim);
+        } else if self.strangers.all.len() >= MAX_STRANGERS
+            && let Some(oldest) = self.strangers.oldest()
+        {
+            self.evict(oldest);
+        }
         self.strangers.insert(id, client);
     }
 }
 
 impl Protection {
-    /// Protects the connection of the authenticated client `owner`, if there is room for it.
+    /// Protects the connection of the authenticated client `owner`, if the limit allows it.
     pub fn for_client(&self, owner: &str) {
         self.protect(owner, Connections::make_protected_room);
     }
@@ -232,10 +254,12 @@ impl Protection {
         self.0.as_ref()?.owner.get().map(|owner| &**owner)
     }
 
-    /// Counts a new connection for the client that a proxy has named.
+    /// Attributes a new connection to the client address that a proxy has reported.
     pub(crate) fn set_client(&self, address: IpAddr) {
         let Some(registration) = self.unprotected() else { return };
-        let (id, client) = (registration.id, client_key(address));
+        let id = registration.id;
+        let client = client_key(address);
+
         let mut connections = registration.connections.lock();
         if let Some(connection) = connections.remove(id) {
             connections.open.insert(id, OpenConnection { client, ..connection });
@@ -257,12 +281,15 @@ impl Protection {
         self.0.as_deref().filter(|registration| registration.owner.get().is_none())
     }
 
-    /// `admit` gets the number of connections that the owner has.
+    /// Protects the connection if `admit` agrees. It gets the number of connections that the owner has.
     fn protect(&self, owner: &str, admit: impl FnOnce(&mut Connections, usize) -> bool) {
         let Some(registration) = self.unprotected() else { return };
-        let (id, mut connections) = (registration.id, registration.connections.lock());
+        let id = registration.id;
+        let mut connections = registration.connections.lock();
         let Some(client) = connections.open.get(&id).map(|open| open.client) else { return };
+
         let count = connections.protected.count_of(owner);
+        // Another call on this connection may have protected it before the lock was taken.
         if registration.owner.get().is_none() && admit(&mut connections, count) {
             connections.unprotected.remove(id, client);
             connections.strangers.remove(id, client);
@@ -308,6 +335,7 @@ impl ConnectionLimiter {
         let open_files = raise_open_file_limit();
         let reserved = reserved_descriptors.min(open_files / 4 * 3);
         let connections = max_connections.min(open_files - reserved);
+
         if connections < max_connections.min(EXPECTED_CONNECTIONS) {
             let needed = max_connections + reserved_descriptors;
             tracing::warn!(
@@ -319,6 +347,7 @@ impl ConnectionLimiter {
         } else {
             tracing::info!(open_files, connections, "limits of open files and connections");
         }
+
         let unprotected =
             (connections / UNPROTECTED_DIVISOR).max(MIN_UNPROTECTED.min(connections / 2));
         let max_protected = connections - unprotected;
@@ -340,6 +369,7 @@ impl ConnectionLimiter {
                     continue;
                 }
             };
+
             let client = client_key(peer.ip());
             // The system assigns the lowest free number. A high one shows that files need more than
             // was reserved for them, as the segments of a very long log do.
@@ -348,6 +378,7 @@ impl ConnectionLimiter {
                 self.connections.lock().make_room(client);
                 continue;
             }
+
             let permit = self.acquire(client).await;
             // The error is ignored: if the socket is broken, the first read reports it.
             let _ = stream.set_nodelay();
@@ -370,13 +401,15 @@ impl ConnectionLimiter {
     }
 
     fn register(&self, client: IpAddr, permit: OwnedSemaphorePermit) -> ConnectionPermit {
-        let ((reads, ends_reads), (writes, ends_writes)) =
-            (EvictionSignal::new(), EvictionSignal::new());
+        let (reads, ends_reads) = EvictionSignal::new();
+        let (writes, ends_writes) = EvictionSignal::new();
+
         let mut connections = self.connections.lock();
         connections.last_id += 1;
         let id = connections.last_id;
         connections.open.insert(id, OpenConnection { client, signals: [reads, writes] });
         connections.unprotected.insert(id, client);
+
         let registration =
             Registration { id, connections: Arc::clone(&self.connections), owner: OnceLock::new() };
         ConnectionPermit {

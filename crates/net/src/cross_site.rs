@@ -22,12 +22,16 @@ pub fn cross_site<B>(request: &Request<B>) -> Option<&'static str> {
     if !headers.contains_key("host") && matches!(request.uri().path(), "/readyz" | "/healthz") {
         return None;
     }
+
     if !is_own_host(header_text(headers, "host")) {
         return Some(
             "Host must be localhost or a loopback address; behind a proxy, start the server with --plain",
         );
     }
-    foreign_site(request).then_some("a web page of another site may not call this server")
+    if foreign_site(request) {
+        return Some("a web page of another site may not call this server");
+    }
+    None
 }
 
 /// Whether a browser has marked the request as that of another site.
@@ -59,9 +63,12 @@ pub fn is_own_host(host: &str) -> bool {
 
 fn is_own_origin(headers: &HeaderMap) -> bool {
     let origin = header_text(headers, "origin");
-    let uri = origin.parse::<Uri>().ok();
-    let authority = uri.as_ref().and_then(Uri::authority).map(Authority::as_str);
-    origin.is_empty() || authority == Some(header_text(headers, "host"))
+    if origin.is_empty() {
+        return true;
+    }
+
+    let Ok(uri) = origin.parse::<Uri>() else { return false };
+    uri.authority().map(Authority::as_str) == Some(header_text(headers, "host"))
 }
 
 fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {

@@ -1,4 +1,4 @@
-//! gRPC's standard health service, which says what `/readyz` says.
+//! gRPC's standard health service. It reports the same readiness as `/readyz`.
 
 use tokio::time::timeout;
 use tonic_health::ServingStatus;

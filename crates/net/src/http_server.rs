@@ -47,6 +47,7 @@ pub async fn serve_http_connection<F: Future<Output = Response>>(
             .max_buf_size(limits.max_header_bytes)
             .serve_connection(stream, service)
     );
+
     let served = tokio::select! {
         biased;
         () = closing => {

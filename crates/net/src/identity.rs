@@ -6,19 +6,15 @@ use std::time::{Duration, Instant};
 
 use http::HeaderMap;
 use parking_lot::Mutex;
+use tercet_tls::{CertName, CertReloader, CertStatus, Connector, Protocol, TlsError};
 
 use crate::acceptor::Acceptor;
 use crate::peer_stream::PeerInfo;
-use tercet_tls::CertName;
-use tercet_tls::Connector;
-use tercet_tls::Protocol;
-use tercet_tls::TlsError;
-use tercet_tls::{CertReloader, CertStatus};
 
-/// In this header of its health checks, a load balancer says when its own certificate expires. No node sees that
-/// certificate. Units: seconds since the Unix epoch.
+/// In this header of its health checks, a load balancer reports when its own certificate expires. No
+/// node sees that certificate. Units: seconds since the Unix epoch.
 const BALANCER_EXPIRY_HEADER: &str = "tercet-certificate-expires";
-/// How long such a report counts.
+/// How long such a report is valid.
 const BALANCER_REPORT_AGE: Duration = Duration::from_secs(30);
 
 /// A node's TLS identity. Without certificates, all its connections are plain.
@@ -26,8 +22,21 @@ const BALANCER_REPORT_AGE: Duration = Duration::from_secs(30);
 pub struct TlsIdentity {
     service: &'static str,
     certificates: Option<Arc<CertReloader>>,
-    /// The earliest expiry that a load balancer has reported, and when it did so last.
-    balancer_expiry: Arc<Mutex<Option<(u64, Instant)>>>,
+    /// The report of the load balancer whose certificate expires first.
+    balancer_expiry: Arc<Mutex<Option<ExpiryReport>>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ExpiryReport {
+    /// Seconds since the Unix epoch.
+    expiry_s: u64,
+    reported_at: Instant,
+}
+
+impl ExpiryReport {
+    fn is_stale(self) -> bool {
+        self.reported_at.elapsed() > BALANCER_REPORT_AGE
+    }
 }
 
 impl TlsIdentity {
@@ -82,7 +91,7 @@ impl TlsIdentity {
 
     /// Records when the certificate of a trusted load balancer expires, if its health check says so.
     pub fn record_health_check(&self, peer: &PeerInfo, headers: &HeaderMap) {
-        // A request that it only passes on has the headers of a client.
+        // A forwarded request has the headers of a client, which must not be trusted.
         if !peer.is_proxy() || headers.contains_key("x-forwarded-for") {
             return;
         }
@@ -90,18 +99,19 @@ impl TlsIdentity {
         let Some(expiry_s) = header.and_then(|text| text.parse().ok()) else { return };
 
         let mut known = self.balancer_expiry.lock();
-        if known
-            .is_none_or(|(earliest, at)| expiry_s <= earliest || at.elapsed() > BALANCER_REPORT_AGE)
-        {
-            *known = Some((expiry_s, Instant::now()));
+        if known.is_none_or(|report| expiry_s <= report.expiry_s || report.is_stale()) {
+            *known = Some(ExpiryReport { expiry_s, reported_at: Instant::now() });
         }
     }
 
     /// The time until the first certificate of a load balancer expires, if any has reported that.
     #[must_use]
     pub fn balancer_seconds_left(&self) -> Option<u64> {
-        let (expiry_s, at) = (*self.balancer_expiry.lock())?;
-        (at.elapsed() <= BALANCER_REPORT_AGE).then(|| tercet_tls::seconds_until(expiry_s))
+        let report = (*self.balancer_expiry.lock())?;
+        if report.is_stale() {
+            return None;
+        }
+        Some(tercet_tls::seconds_until(report.expiry_s))
     }
 
     /// Reloads certificates whenever they change. Returns only if the node has none.

@@ -31,7 +31,7 @@ impl Incoming {
         timeouts: ConnectionTimeouts,
     ) -> Self {
         let (accepted, ready) = mpsc::channel(MAX_PENDING_CONNECTIONS);
-        tercet_runtime::spawn(accept((listener, limiter), acceptor, timeouts, accepted));
+        tercet_runtime::spawn(accept(listener, limiter, acceptor, timeouts, accepted));
         Self(ready)
     }
 
@@ -53,8 +53,10 @@ impl Incoming {
                 () = &mut closing => None,
             };
             let Some(connection) = connection else { return };
-            // Boxed, because the task would otherwise have room for the future twice.
-            let (served, in_flight) = (Box::pin(serve(connection)), shutdown.track());
+
+            // Without the box, the task would reserve memory for the future twice.
+            let served = Box::pin(serve(connection));
+            let in_flight = shutdown.track();
             tercet_runtime::spawn(async move {
                 served.await;
                 drop(in_flight);
@@ -63,8 +65,10 @@ impl Incoming {
     }
 }
 
+/// Accepts sockets until `accepted` is closed, and runs the handshake of each in a task of its own.
 async fn accept(
-    (listener, limiter): (TcpListener, ConnectionLimiter),
+    listener: TcpListener,
+    limiter: ConnectionLimiter,
     acceptor: Acceptor,
     timeouts: ConnectionTimeouts,
     accepted: mpsc::Sender<ServerConnection>,
@@ -74,7 +78,9 @@ async fn accept(
             socket = limiter.accept(acceptor.name(), &listener) => socket,
             () = accepted.closed() => return,
         };
-        let (acceptor, accepted) = (acceptor.clone(), accepted.clone());
+
+        let acceptor = acceptor.clone();
+        let accepted = accepted.clone();
         tercet_runtime::spawn(async move {
             if let Some(stream) = acceptor.open(socket).await {
                 // Fails when the server is shutting down.

@@ -46,7 +46,7 @@ pub use http_server::{HttpLimits, route, serve_http_connection};
 pub use identity::TlsIdentity;
 pub use incoming::{Incoming, listen};
 pub use limits::{MIN_COUNTED_RESPONSE_BYTES, SMALL_BODY_BYTES};
-pub use listeners::{Listener, ListenerFlags, check_listeners, is_loopback};
+pub use listeners::{Listener, ListenerError, ListenerFlags, check_listeners, is_loopback};
 pub use peer_body::{PeerBody, PeerBodyLimits, SlowProgress};
 pub use peer_stream::{PeerInfo, PeerStream};
 pub use proxies::{NetworkSyntaxError, ProxyNetwork, TrustedProxies};
@@ -62,5 +62,5 @@ pub use tercet_tls::{
     Connector, Dialer, KEY_FILE, Protocol, Stream, TlsError,
 };
 pub use unread_response::{
-    Buffered, NOT_READ_IN_TIME, ResponseLimits, WeakBuffered, charge_response, holding,
+    Buffered, NOT_READ_IN_TIME, ResponseLimits, WeakBuffered, charge_response, with_permit,
 };

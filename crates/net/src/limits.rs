@@ -8,10 +8,10 @@ pub(crate) const LISTEN_BACKLOG: u32 = 32_768;
 pub(crate) const OPEN_FILES_WITHOUT_HARD_LIMIT: u64 = 10_240;
 /// A server logs a warning if its limit of open files allows fewer connections.
 pub(crate) const EXPECTED_CONNECTIONS: usize = 16_000;
-/// The limit of connections, divided by this, is kept free of protected clients. It is the room for
+/// The limit of connections, divided by this, is kept free of protected clients. That reserve is for
 /// nodes, for probes, and for clients that have not authenticated yet.
 pub(crate) const UNPROTECTED_DIVISOR: usize = 16;
-/// The least such room. Each node has about five connections to each other one.
+/// The minimum size of that reserve. Each node has about five connections to each other one.
 pub(crate) const MIN_UNPROTECTED: usize = 32;
 /// Connections of one node that are protected whatever the number of clients.
 pub(crate) const MAX_CONNECTIONS_PER_NODE: usize = 256;
@@ -64,7 +64,7 @@ pub(crate) const MAX_DECODING_BYTES: usize = 32 * 1024 * 1024;
 const _: () = assert!(MAX_STRANGERS_PER_ADDRESS < MAX_STRANGERS);
 const _: () = assert!(EXPECTED_CONNECTIONS - EXPECTED_CONNECTIONS / UNPROTECTED_DIVISOR >= 15_000);
 
-/// How often gRPC's health follows the readiness of a node that is ready.
+/// How often the status of gRPC's health service is updated while the node is ready.
 pub(crate) const READY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The same while it is not, so that clients return soon.
 pub(crate) const UNREADY_CHECK_INTERVAL: Duration = Duration::from_millis(200);

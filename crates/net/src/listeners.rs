@@ -9,7 +9,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 /// A listener of a server.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listener {
     /// The flag that gives its address, such as `--http`.
     pub flag: &'static str,
@@ -31,33 +31,62 @@ pub struct ListenerFlags<'a> {
     pub local_only: &'a [&'static str],
 }
 
-/// Checks the listeners of a server. The error is a text for the operator, with the remedy.
-pub fn check_listeners(listeners: &[Listener], flags: &ListenerFlags<'_>) -> Result<(), String> {
-    for Listener { flag, address, allows_plain } in listeners {
-        if is_loopback(address.ip()) {
+/// Why a listener must not bind to its address. The texts are for the operator, and name the remedy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ListenerError {
+    /// A local-only flag is given, but a listener is not on loopback.
+    #[error(
+        "{local_flag} is for a cluster on one machine, but {} listens on {}: remove {local_flag}, or \
+         bind every listener to a loopback address",
+        listener.flag,
+        listener.address
+    )]
+    LocalOnly {
+        /// The first local-only flag.
+        local_flag: &'static str,
+        /// The listener.
+        listener: Listener,
+    },
+    /// A listener that is not on loopback has neither `--tls` nor `--plain`.
+    #[error(
+        "{} listens on the non-loopback address {} without TLS: give certificates with --tls, or \
+         --plain for a trusted network or a proxy that terminates TLS",
+        .0.flag,
+        .0.address
+    )]
+    NeedsTlsOrPlain(Listener),
+    /// A gRPC listener that is not on loopback has no `--tls`.
+    #[error(
+        "{} listens on the non-loopback address {}, where gRPC always needs TLS: give \
+         certificates with --tls",
+        .0.flag,
+        .0.address
+    )]
+    NeedsTls(Listener),
+}
+
+/// Checks the listeners of a server. Returns the error of the first one that is not allowed.
+pub fn check_listeners(
+    listeners: &[Listener],
+    flags: &ListenerFlags<'_>,
+) -> Result<(), ListenerError> {
+    for &listener in listeners {
+        if is_loopback(listener.address.ip()) {
             continue;
         }
-        if let Some(local) = flags.local_only.first() {
-            return Err(format!(
-                "{local} is for a cluster on one machine, but {flag} listens on {address}: remove \
-                 {local}, or bind every listener to a loopback address"
-            ));
+        if let Some(&local_flag) = flags.local_only.first() {
+            return Err(ListenerError::LocalOnly { local_flag, listener });
         }
-        if flags.has_tls || (*allows_plain && flags.is_plain) {
+
+        if flags.has_tls {
             continue;
         }
-        return Err(if *allows_plain {
-            format!(
-                "{flag} listens on the non-loopback address {address} without TLS: give \
-                 certificates with --tls, or --plain for a trusted network or a proxy that \
-                 terminates TLS"
-            )
-        } else {
-            format!(
-                "{flag} listens on the non-loopback address {address}, where gRPC always needs \
-                 TLS: give certificates with --tls"
-            )
-        });
+        if !listener.allows_plain {
+            return Err(ListenerError::NeedsTls(listener));
+        }
+        if !flags.is_plain {
+            return Err(ListenerError::NeedsTlsOrPlain(listener));
+        }
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ use crate::request_body::BodyError;
 
 /// A gRPC message starts with a flag byte and a u32 length.
 const HEADER_BYTES: u8 = 5;
-/// A message that is still incomplete after this time arrives slowly.
+/// A message that is still incomplete after this time counts as slow.
 const SLOW_AFTER: Duration = Duration::from_millis(100);
 
 /// Tells the handler of a request that a slow message is still arriving.
@@ -83,6 +83,7 @@ impl PartialMessage {
                 self.bytes += part;
                 data = data.get(part..).unwrap_or_default();
             }
+
             if self.header_bytes == HEADER_BYTES && self.missing_bytes() == 0 {
                 *self = Self::default();
                 is_completed = true;
@@ -93,7 +94,7 @@ impl PartialMessage {
 
     /// Bytes of the message that have not arrived.
     fn missing_bytes(&self) -> usize {
-        (self.length as usize + usize::from(HEADER_BYTES)).saturating_sub(self.bytes)
+        self.length as usize + usize::from(HEADER_BYTES) - self.bytes
     }
 }
 
@@ -117,6 +118,7 @@ impl<B> PeerBody<B> {
         self.progress.clone()
     }
 
+    /// Whether the current message has been arriving for longer than [`SLOW_AFTER`].
     fn is_slow(&self) -> bool {
         let Some(timer) = &self.deadline else { return false };
         let time_left = timer.deadline().saturating_duration_since(Instant::now());
@@ -128,6 +130,7 @@ impl<B> PeerBody<B> {
         if self.limits.is_stream && self.arriving.bytes == 0 {
             return false;
         }
+
         let timeout = self.limits.timeout;
         let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(timeout)));
         deadline.as_mut().poll(context).is_ready()
@@ -146,6 +149,7 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for PeerBody<B> 
         // to the budget.
         let arriving = self.arriving.bytes;
         self.permit.shrink_to(arriving);
+
         let frame = match Pin::new(&mut self.body).poll_frame(context) {
             Poll::Pending if self.is_timed_out(context) => {
                 let status = Status::deadline_exceeded(BodyError::Incomplete.to_string());
@@ -158,6 +162,7 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for PeerBody<B> 
             }
             Poll::Ready(None) => return Poll::Ready(None),
         };
+
         if let Some(data) = frame.data_ref() {
             if !self.permit.grow(data.len()) {
                 let status = Status::resource_exhausted(BodyError::BudgetExhausted.to_string());

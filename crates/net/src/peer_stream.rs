@@ -6,6 +6,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use http::HeaderMap;
+use tercet_tls::{CertName, names};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 use tonic::transport::server::Connected;
@@ -13,8 +15,6 @@ use tonic::transport::server::Connected;
 use crate::connection_limiter::Protection;
 use crate::proxies::TrustedProxies;
 use crate::socket::Socket;
-use http::HeaderMap;
-use tercet_tls::{CertName, names};
 
 /// A TCP connection, with or without TLS.
 #[derive(Debug)]
@@ -59,6 +59,7 @@ impl PeerInfo {
         if !self.proxies.contains(peer) {
             return Some(peer);
         }
+
         let forwarded = headers.get_all("x-forwarded-for").iter();
         // A value with non-ASCII bytes must not be skipped: the client may have sent those bytes,
         // and the proxy has appended the real address to them.
@@ -67,13 +68,16 @@ impl PeerInfo {
         Some(self.proxies.client_address(peer, forwarded.iter().map(|value| &**value)))
     }
 
-    /// Whether the client has used TLS for a request with these headers, to this server or to a trusted proxy.
+    /// Whether the client has used TLS for a request with these headers, to this server or to a trusted
+    /// proxy.
     #[must_use]
     pub fn client_has_tls(&self, headers: &HeaderMap) -> bool {
-        match headers.get("x-forwarded-proto").filter(|_| self.is_proxy()) {
-            Some(scheme) => scheme == "https",
-            None => self.has_tls,
+        if let Some(scheme) = headers.get("x-forwarded-proto")
+            && self.is_proxy()
+        {
+            return scheme == "https";
         }
+        self.has_tls
     }
 
     /// Whether the peer has the certificate of a queue node.
@@ -84,8 +88,11 @@ impl PeerInfo {
             .any(|name| matches!(name, CertName::Node { service, .. } if service == "queue"))
     }
 
-    /// Whether the backup key counts as a credential of this peer. A backup pauses writes, and the key is also on
-    /// the payment nodes and wherever backups are read. Without TLS, a node listens only on loopback.
+    /// Whether the backup key is accepted as a credential from this peer.
+    ///
+    /// A backup pauses writes, and the key is also known to the payment nodes and wherever backups are
+    /// read. So the key alone is not enough: the peer must be a queue node. Without TLS there are no
+    /// certificates to check, but a node then listens only on loopback.
     #[must_use]
     pub fn may_take_backups(&self) -> bool {
         self.is_queue_node() || !self.has_tls
@@ -95,8 +102,10 @@ impl PeerInfo {
     /// audited calls without credentials, so a peer without a certificate is `loopback`.
     #[must_use]
     pub fn caller_name(&self) -> String {
-        let name = self.names.first();
-        name.map_or_else(|| "loopback".to_owned(), |name| format!("certificate {name}"))
+        match self.names.first() {
+            Some(name) => format!("certificate {name}"),
+            None => "loopback".to_owned(),
+        }
     }
 }
 

@@ -1,6 +1,6 @@
-//! The reverse proxies that a server trusts (`--proxy`), and the clients that they name.
+//! The reverse proxies that a server trusts (`--proxy`), and the client addresses that they report.
 //!
-//! | proxy | names its client in |
+//! | proxy | reports its client in |
 //! |---|---|
 //! | passes TCP on | a header of the PROXY protocol, version 1 or 2, before the first byte |
 //! | speaks HTTP | `X-Forwarded-For`: the last address that is not a trusted proxy itself |
@@ -40,8 +40,11 @@ impl FromStr for ProxyNetwork {
     type Err = NetworkSyntaxError;
 
     fn from_str(text: &str) -> Result<Self, NetworkSyntaxError> {
-        let address = || text.parse::<IpAddr>().ok().map(IpNet::from);
-        text.parse().ok().or_else(address).map(Self).ok_or(NetworkSyntaxError)
+        if let Ok(network) = text.parse::<IpNet>() {
+            return Ok(Self(network));
+        }
+        let address = text.parse::<IpAddr>().map_err(|_| NetworkSyntaxError)?;
+        Ok(Self(address.into()))
     }
 }
 
@@ -90,12 +93,15 @@ impl TrustedProxies {
 async fn read_header(socket: &mut Socket) -> Result<(), Error> {
     let mut buffer = vec![0; MAX_PROXY_HEADER_BYTES];
     let (length, client) = loop {
+        // Only peek: without a header, the bytes belong to the protocol of the listener.
         let length = socket.peek(&mut buffer).await?;
         let bytes = &buffer[..length];
-        let may_begin = |prefix: &[u8]| bytes.iter().zip(prefix).all(|(one, other)| one == other);
-        if length == 0 || !(may_begin(b"PROXY ") || may_begin(v2::PROTOCOL_PREFIX)) {
+        let may_be_header =
+            may_begin_with(bytes, b"PROXY ") || may_begin_with(bytes, v2::PROTOCOL_PREFIX);
+        if length == 0 || !may_be_header {
             return Ok(());
         }
+
         match HeaderResult::parse(bytes) {
             HeaderResult::V1(Ok(header)) => break (header.header.len(), client_of_v1(&header)),
             HeaderResult::V2(Ok(header)) => break (header.len(), client_of_v2(&header)),
@@ -106,11 +112,17 @@ async fn read_header(socket: &mut Socket) -> Result<(), Error> {
             _ => return Err(Error::new(ErrorKind::InvalidData, "invalid PROXY header")),
         }
     };
+
     socket.read_exact(&mut buffer[..length]).await?;
     if let Some(client) = client {
         socket.set_client(client);
     }
     Ok(())
+}
+
+/// Whether `bytes` begin with `prefix`, or can still do so when more of them arrive.
+fn may_begin_with(bytes: &[u8], prefix: &[u8]) -> bool {
+    bytes.starts_with(prefix) || prefix.starts_with(bytes)
 }
 
 fn client_of_v1(header: &v1::Header<'_>) -> Option<SocketAddr> {
@@ -123,8 +135,10 @@ fn client_of_v1(header: &v1::Header<'_>) -> Option<SocketAddr> {
 
 /// The proxy's own connections, such as health checks, have the command `Local`.
 fn client_of_v2(header: &v2::Header<'_>) -> Option<SocketAddr> {
+    if header.command == v2::Command::Local {
+        return None;
+    }
     match header.addresses {
-        _ if header.command == v2::Command::Local => None,
         v2::Addresses::IPv4(ends) => Some((ends.source_address, ends.source_port).into()),
         v2::Addresses::IPv6(ends) => Some((ends.source_address, ends.source_port).into()),
         v2::Addresses::Unspecified | v2::Addresses::Unix(_) => None,
@@ -134,9 +148,14 @@ fn client_of_v2(header: &v2::Header<'_>) -> Option<SocketAddr> {
 /// Parses one entry of the header, which is an address with or without a port. Returns `None` for
 /// anything else, such as "unknown".
 fn parse_hop(hop: &str) -> Option<IpAddr> {
-    let socket = || hop.parse::<SocketAddr>().map(|address| address.ip());
-    let bracketed = || hop.trim_start_matches('[').trim_end_matches(']').parse();
-    hop.parse().or_else(|_| socket()).or_else(|_| bracketed()).ok()
+    if let Ok(address) = hop.parse::<IpAddr>() {
+        return Some(address);
+    }
+    if let Ok(socket) = hop.parse::<SocketAddr>() {
+        return Some(socket.ip());
+    }
+    // An IPv6 address may have brackets even without a port.
+    hop.trim_start_matches('[').trim_end_matches(']').parse().ok()
 }
 
 #[cfg(test)]

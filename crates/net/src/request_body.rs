@@ -5,11 +5,11 @@
 //!  RequestMessages   the messages of a gRPC call; each is charged when its header arrives
 //!  PeerBody          the messages of another node; they are charged, and passed on without a copy
 //! ```
-//! All three take from a [`Budget`], and fail with a [`BodyError`].
+//! All three are charged to a [`Budget`], and fail with a [`BodyError`].
 //!
 //! Behind a load balancer many clients have one address, and so one budget until they have
-//! authenticated. So a body that finds no room evicts the oldest unfinished one of its budget: a
-//! stranger's bodies wait, and honest ones arrive at once.
+//! authenticated. If that budget is exhausted, a new body evicts the oldest unfinished one. This hits
+//! an attacker, whose bodies stay unfinished, and not honest clients, whose bodies arrive at once.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -80,7 +80,13 @@ struct BodyKey {
 }
 
 /// The part of a body that has arrived. It is `None` after an eviction.
-type PartialBody = Arc<Mutex<Option<(Vec<u8>, BudgetPermit)>>>;
+type PartialBody = Arc<Mutex<Option<ChargedBuffer>>>;
+
+#[derive(Debug)]
+struct ChargedBuffer {
+    bytes: Vec<u8>,
+    permit: BudgetPermit,
+}
 
 /// Lists a body as unfinished until it is dropped.
 struct Unfinished<'a> {
@@ -103,6 +109,8 @@ impl BodyReader {
 
     /// Reads a body to its end. A body of up to [`SMALL_BODY_BYTES`] is read even if the budget is
     /// exhausted, and `budget` is not called if its size is known.
+    ///
+    /// Errors: `TooLarge`, `BudgetExhausted`, and `Incomplete` after a timeout or a broken connection.
     pub async fn read(
         &self,
         body: Body,
@@ -113,6 +121,7 @@ impl BodyReader {
             let read = timeout(BODY_TIMEOUT, read_small(body)).await;
             return read.unwrap_or(Err(BodyError::Incomplete));
         }
+
         Box::pin(self.read_large(body, budget())).await
     }
 
@@ -128,6 +137,7 @@ impl BodyReader {
         let mut frames = body.into_data_stream();
         let read = timeout_at(deadline, self.collect(&mut frames, declared_bytes, &budget)).await;
         let read = read.unwrap_or(Err(BodyError::Incomplete));
+
         if matches!(read, Err(BodyError::TooLarge | BodyError::BudgetExhausted)) {
             // The refusal stands, whether or not the body ends in time.
             let _ = timeout_at(deadline, self.drain(frames)).await;
@@ -141,9 +151,11 @@ impl BodyReader {
         declared_bytes: usize,
         budget: &Budget,
     ) -> Result<ChargedBody, BodyError> {
-        let partial = Arc::new(Mutex::new(Some((Vec::new(), BudgetPermit::empty(budget)))));
+        let buffer = ChargedBuffer { bytes: Vec::new(), permit: BudgetPermit::empty(budget) };
+        let partial = Arc::new(Mutex::new(Some(buffer)));
         let number = self.last_number.fetch_add(1, Ordering::Relaxed);
         let key = BodyKey { budget: budget.id(), number };
+
         let mut length = 0;
         let mut listed = None;
         while let Some(frame) = frames.next().await {
@@ -152,18 +164,21 @@ impl BodyReader {
             if length > self.max_bytes {
                 return Err(BodyError::TooLarge);
             }
+
             if length > SMALL_BODY_BYTES && listed.is_none() {
                 self.unfinished.lock().insert(key, Arc::clone(&partial));
                 listed = Some(Unfinished { reader: self, key });
             }
             self.append(&partial, key, &frame, declared_bytes)?;
         }
-        let (bytes, permit) = partial.lock().take().ok_or(BodyError::BudgetExhausted)?;
+
+        let ChargedBuffer { bytes, permit } =
+            partial.lock().take().ok_or(BodyError::BudgetExhausted)?;
         Ok(ChargedBody { bytes: bytes.into(), permit: Some(permit) })
     }
 
-    /// Fails if the body was evicted, or finds no room. It evicts only older bodies, so two never
-    /// wait for each other's locks.
+    /// Appends a frame, and evicts older bodies while the budget is exhausted. Fails if this body was
+    /// evicted, or if no older one is left. Evicting only older bodies rules out a deadlock between two.
     fn append(
         &self,
         partial: &PartialBody,
@@ -172,7 +187,8 @@ impl BodyReader {
         declared_bytes: usize,
     ) -> Result<(), BodyError> {
         let mut partial = partial.lock();
-        let (bytes, permit) = partial.as_mut().ok_or(BodyError::BudgetExhausted)?;
+        let ChargedBuffer { bytes, permit } = partial.as_mut().ok_or(BodyError::BudgetExhausted)?;
+
         while !permit.grow(frame.len()) && bytes.len() + frame.len() > SMALL_BODY_BYTES {
             let older = BodyKey { number: 0, ..key }..key;
             let oldest = self.unfinished.lock().extract_if(older, |_, _| true).next();

@@ -51,7 +51,10 @@ impl ChargedMessage {
     /// Fails if decoding would drop a field. The call would then succeed without doing what its
     /// caller has asked for.
     pub fn check_fields(&self) -> Result<(), BodyError> {
-        self.unknown_field.map_or(Ok(()), |number| Err(BodyError::UnknownField { number }))
+        match self.unknown_field {
+            Some(number) => Err(BodyError::UnknownField { number }),
+            None => Ok(()),
+        }
     }
 
     /// Decodes the message.
@@ -71,32 +74,46 @@ pub struct RequestMessages {
     arrived: VecDeque<Result<ChargedMessage, BodyError>>,
     /// The part of the next message that has arrived.
     partial: Vec<u8>,
-    /// Its size with the header, and its permit, once its header has arrived.
-    expected: Option<(usize, BudgetPermit)>,
+    /// Set once the header of the next message has arrived.
+    expected: Option<ExpectedMessage>,
     deadline: Option<Pin<Box<Sleep>>>,
+}
+
+#[derive(Debug)]
+struct ExpectedMessage {
+    /// The size of the message with its header.
+    frame_bytes: usize,
+    permit: BudgetPermit,
 }
 
 impl RequestMessages {
     /// Reads from `body`.
     #[must_use]
     pub fn new(body: Body, limits: MessageLimits) -> Self {
-        let (arrived, partial) = (VecDeque::new(), Vec::new());
-        Self { body: Some(body), limits, arrived, partial, expected: None, deadline: None }
+        Self {
+            body: Some(body),
+            limits,
+            arrived: VecDeque::new(),
+            partial: Vec::new(),
+            expected: None,
+            deadline: None,
+        }
     }
 
     /// Reads the only message of a call that is not a stream. The timeout starts at once.
     pub async fn read_one(body: Body, limits: MessageLimits) -> Result<ChargedMessage, BodyError> {
         let timeout = limits.timeout;
         let mut messages = Self::new(body, limits);
-        let first = tokio::time::timeout(timeout, async {
-            let first = messages.next().await?;
+
+        let read = tokio::time::timeout(timeout, async {
+            let first = messages.next().await.ok_or(BodyError::Incomplete)??;
             // Dropping the body before its end would reset the stream.
-            if first.is_ok() && messages.next().await.is_some() {
-                return Some(Err(BodyError::TooLarge));
+            if messages.next().await.is_some() {
+                return Err(BodyError::TooLarge);
             }
-            Some(first)
+            Ok(first)
         });
-        first.await.ok().flatten().unwrap_or(Err(BodyError::Incomplete))
+        read.await.unwrap_or(Err(BodyError::Incomplete))
     }
 
     /// Reads the only message of a call, and passes the call on. The message counts until the call
@@ -109,6 +126,7 @@ impl RequestMessages {
         let (parts, body) = request.into_parts();
         let message = Self::read_one(body, limits).await?;
         message.check_fields()?;
+
         let ChargedMessage { frame, permit: _permit, .. } = message;
         Ok(next.run(Request::from_parts(parts, frame.into())).await)
     }
@@ -142,45 +160,59 @@ impl RequestMessages {
         .await
     }
 
+    /// Reads what has arrived, without waiting. An error ends the body.
     fn read_available(&mut self, context: &mut Context<'_>) {
         while let Some(body) = &mut self.body {
             let added = match Pin::new(body).poll_frame(context) {
                 Poll::Ready(Some(Ok(frame))) => self.add(frame.data_ref().map_or(&[], |data| data)),
-                Poll::Ready(None) if self.partial.is_empty() => return self.body = None,
+                Poll::Ready(None) if self.partial.is_empty() => {
+                    self.body = None;
+                    return;
+                }
                 Poll::Pending if !self.is_timed_out(context) => return,
                 Poll::Ready(_) | Poll::Pending => Err(BodyError::Incomplete),
             };
+
             if let Err(error) = added {
                 self.arrived.push_back(Err(error));
-                (self.body, self.partial, self.expected) = (None, Vec::new(), None);
+                self.body = None;
+                self.partial = Vec::new();
+                self.expected = None;
             }
         }
     }
 
+    /// Whether an incomplete message has missed its deadline. There is none between two messages.
     fn is_timed_out(&mut self, context: &mut Context<'_>) -> bool {
-        let timeout = self.limits.timeout;
-        !self.partial.is_empty() && {
-            let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(timeout)));
-            deadline.as_mut().poll(context).is_ready()
+        if self.partial.is_empty() {
+            return false;
         }
+
+        let timeout = self.limits.timeout;
+        let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(timeout)));
+        deadline.as_mut().poll(context).is_ready()
     }
 
+    /// Splits received bytes into messages. Each round completes either a header or a message.
     fn add(&mut self, mut data: &[u8]) -> Result<(), BodyError> {
         loop {
-            let length = self.expected.as_ref().map_or(HEADER_BYTES, |(length, _)| *length);
+            let length =
+                self.expected.as_ref().map_or(HEADER_BYTES, |expected| expected.frame_bytes);
             let (part, rest) = data.split_at(data.len().min(length - self.partial.len()));
             self.partial.extend_from_slice(part);
             data = rest;
             if self.partial.len() < length {
                 return Ok(());
             }
+
             match self.expected.take() {
                 None => self.begin_message()?,
-                Some((_, permit)) => self.end_message(permit)?,
+                Some(expected) => self.end_message(expected.permit)?,
             }
         }
     }
 
+    /// Checks a complete header, and charges the message before its bytes arrive.
     fn begin_message(&mut self) -> Result<(), BodyError> {
         let Ok([0, length @ ..]) = <[u8; HEADER_BYTES]>::try_from(&self.partial[..]) else {
             return Err(BodyError::Compressed);
@@ -189,12 +221,18 @@ impl RequestMessages {
         if length > self.limits.max_bytes {
             return Err(BodyError::TooLarge);
         }
-        let permit = self.limits.budget.hold(length + CALL_BYTES);
-        self.expected = Some((HEADER_BYTES + length, permit.ok_or(BodyError::BudgetExhausted)?));
+
+        let permit = self
+            .limits
+            .budget
+            .try_reserve(length + CALL_BYTES)
+            .ok_or(BodyError::BudgetExhausted)?;
+        self.expected = Some(ExpectedMessage { frame_bytes: HEADER_BYTES + length, permit });
         self.partial.reserve_exact(length);
         Ok(())
     }
 
+    /// Charges the memory that decoding a complete message will take, and queues the message.
     fn end_message(&mut self, mut permit: BudgetPermit) -> Result<(), BodyError> {
         let frame = Bytes::from(std::mem::take(&mut self.partial));
         let Decoding { bytes, unknown_field } = match self.limits.message_type {
@@ -206,6 +244,7 @@ impl RequestMessages {
         if bytes > 0 && !permit.grow(bytes) {
             return Err(BodyError::BudgetExhausted);
         }
+
         self.deadline = None;
         self.arrived.push_back(Ok(ChargedMessage { frame, permit, unknown_field }));
         Ok(())

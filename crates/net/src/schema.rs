@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost::Message as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost_types::field_descriptor_proto::Type;
-use prost_types::{DescriptorProto, FileDescriptorSet};
+use prost_types::{DescriptorProto, FileDescriptorProto, FileDescriptorSet};
 
 /// Memory of a nested message, of the handle of a string, and of a number.
 const MESSAGE_BYTES: usize = 256;
@@ -62,41 +62,23 @@ impl Schema {
     pub fn new(descriptors: &[u8]) -> Self {
         let files =
             FileDescriptorSet::decode(descriptors).expect("the build wrote descriptors").file;
-        let mut all: Vec<(String, &DescriptorProto)> = Vec::new();
-        for file in &files {
-            let name =
-                |message: &DescriptorProto| format!(".{}.{}", file.package(), message.name());
-            all.extend(file.message_type.iter().map(|message| (name(message), message)));
-        }
-        let mut position = 0;
-        while let Some((parent, message)) = all.get(position).cloned() {
-            let nested = message.nested_type.iter();
-            all.extend(nested.map(|message| (format!("{parent}.{}", message.name()), message)));
-            position += 1;
-        }
+
+        let all = all_messages(&files);
         let mut names: BTreeMap<_, _> = all.iter().map(|(name, _)| name.clone()).zip(0..).collect();
-        let fields = |(_, message): &(String, &DescriptorProto)| {
-            let fields = message.field.iter().map(|field| {
-                let kind = match (field.r#type(), names.get(field.type_name())) {
-                    (Type::Message, Some(position)) => Field::Message(*position),
-                    (Type::String, _) => Field::Text,
-                    (Type::Bytes, _) => Field::Bytes,
-                    _ => Field::Number,
-                };
-                (field.number().unsigned_abs(), kind)
-            });
-            fields.collect()
-        };
-        let messages = all.iter().map(fields).collect();
+        let messages = all.iter().map(|(_, message)| fields_of(message, &names)).collect();
+
         let mut unary = BTreeSet::new();
-        for (file, service) in
-            files.iter().flat_map(|file| std::iter::repeat(file).zip(&file.service))
-        {
-            for method in &service.method {
-                let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                unary.extend((!method.server_streaming()).then(|| path.clone()));
-                let request = names.get(method.input_type()).copied();
-                names.extend(request.map(|request| (path, request)));
+        for file in &files {
+            for service in &file.service {
+                for method in &service.method {
+                    let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
+                    if !method.server_streaming() {
+                        unary.insert(path.clone());
+                    }
+                    if let Some(&request) = names.get(method.input_type()) {
+                        names.insert(path, request);
+                    }
+                }
             }
         }
         Self { messages, names, unary }
@@ -116,6 +98,40 @@ impl Schema {
     }
 }
 
+/// All messages of the files, including nested ones, with their full names.
+fn all_messages(files: &[FileDescriptorProto]) -> Vec<(String, &DescriptorProto)> {
+    let mut all = Vec::new();
+    for file in files {
+        for message in &file.message_type {
+            all.push((format!(".{}.{}", file.package(), message.name()), message));
+        }
+    }
+
+    // The list grows while it is read, so this reaches every depth.
+    let mut position = 0;
+    while let Some((parent, message)) = all.get(position).cloned() {
+        for nested in &message.nested_type {
+            all.push((format!("{parent}.{}", nested.name()), nested));
+        }
+        position += 1;
+    }
+    all
+}
+
+/// The fields of a message by their tags. `names` has the position of each message.
+fn fields_of(message: &DescriptorProto, names: &BTreeMap<String, usize>) -> BTreeMap<u32, Field> {
+    let fields = message.field.iter().map(|field| {
+        let kind = match (field.r#type(), names.get(field.type_name())) {
+            (Type::Message, Some(position)) => Field::Message(*position),
+            (Type::String, _) => Field::Text,
+            (Type::Bytes, _) => Field::Bytes,
+            _ => Field::Number,
+        };
+        (field.number().unsigned_abs(), kind)
+    });
+    fields.collect()
+}
+
 impl MessageType {
     /// Inspects an encoded message. Returns `None` if decoding would allocate more than `limit`.
     #[must_use]
@@ -125,7 +141,8 @@ impl MessageType {
         Some(decoding)
     }
 
-    /// Stops at invalid bytes, as the decoder does.
+    /// Adds the fields of one message to `decoding`. Stops at invalid bytes, as the decoder does. Returns
+    /// `None` if the limit of memory or of depth is exceeded.
     fn add_fields(
         self,
         mut bytes: &[u8],
@@ -139,18 +156,20 @@ impl MessageType {
             if field.is_none() {
                 decoding.unknown_field.get_or_insert(tag);
             }
+
+            // Numbers and unknown fields need no look inside.
             let (Some(field), WireType::LengthDelimited) = (field, wire_type) else {
                 if skip_field(wire_type, tag, &mut bytes, DecodeContext::default()).is_err() {
                     break;
                 }
-                decoding.allocate(field.map_or(0, |_| NUMBER_BYTES), limit)?;
+                let memory = if field.is_some() { NUMBER_BYTES } else { 0 };
+                decoding.allocate(memory, limit)?;
                 continue;
             };
-            let length = decode_varint(&mut bytes).ok().and_then(|length| length.try_into().ok());
-            let Some((value, rest)) = length.and_then(|length| bytes.split_at_checked(length))
-            else {
-                break;
-            };
+
+            let Ok(length) = decode_varint(&mut bytes) else { break };
+            let Ok(length) = usize::try_from(length) else { break };
+            let Some((value, rest)) = bytes.split_at_checked(length) else { break };
             match *field {
                 Field::Message(position) => {
                     decoding.allocate(MESSAGE_BYTES, limit)?;
@@ -172,6 +191,6 @@ impl Decoding {
     /// Returns `None` if the sum exceeds `limit`.
     fn allocate(&mut self, bytes: usize, limit: usize) -> Option<()> {
         self.bytes += bytes;
-        (self.bytes <= limit).then_some(())
+        if self.bytes > limit { None } else { Some(()) }
     }
 }

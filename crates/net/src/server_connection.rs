@@ -9,13 +9,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use tercet_tls::CertName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use tonic::transport::server::Connected;
 
 use crate::peer_stream::{PeerInfo, PeerStream};
 use crate::write_timeout::WriteTimeout;
-use tercet_tls::CertName;
 
 /// Timeouts of a server's connections.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +45,7 @@ impl ServerConnection {
             Some(CertName::Client(_)) => peer.protection.for_client(&peer.caller_name()),
             None => {}
         }
+
         let first_bytes =
             timeouts.first_bytes.map(|(bytes, within)| (bytes, Box::pin(sleep(within))));
         Self { stream, first_bytes, write_timeout: WriteTimeout::new(timeouts.blocked_write) }
@@ -65,11 +66,13 @@ impl AsyncRead for ServerConnection {
     ) -> Poll<Result<(), Error>> {
         let filled_before = buffer.filled().len();
         let outcome = Pin::new(&mut self.stream).poll_read(context, buffer);
+
         if let Some((missing, deadline)) = &mut self.first_bytes {
             if outcome.is_pending() && deadline.as_mut().poll(context).is_ready() {
                 return Poll::Ready(Err(Error::from(ErrorKind::TimedOut)));
             }
-            *missing = missing.saturating_sub(buffer.filled().len().saturating_sub(filled_before));
+            let read_bytes = buffer.filled().len() - filled_before;
+            *missing = missing.saturating_sub(read_bytes);
             if *missing == 0 {
                 self.first_bytes = None;
             }

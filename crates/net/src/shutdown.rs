@@ -49,7 +49,7 @@ impl Shutdown {
         sleep(delay).await;
     }
 
-    /// Ends waits and connections, and waits for a limited time until nothing is in flight.
+    /// Ends long polls and connections, and waits for a limited time until nothing is in flight.
     pub async fn close(&self) {
         self.0.phase.send_replace(Phase::Closing);
         if timeout(FINISH_TIMEOUT, self.0.in_flight.closed()).await.is_err() {
@@ -70,8 +70,8 @@ impl Shutdown {
         *self.0.phase.borrow() >= Phase::Announced
     }
 
-    /// After the announcement, makes an HTTP response end its connection. A client that is busy
-    /// then leaves in time, and sends no request on a connection that is just being closed.
+    /// After the announcement, makes an HTTP response close its connection. A busy client then reconnects
+    /// elsewhere in time, and sends no request on a connection that is just being closed.
     pub fn mark_response<B>(&self, mut response: Response<B>) -> Response<B> {
         if self.is_announced() {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -79,18 +79,18 @@ impl Shutdown {
         response
     }
 
-    /// Whether the server ends its waits and connections.
+    /// Whether the server has begun to end its long polls and connections.
     #[must_use]
     pub fn is_closing(&self) -> bool {
         *self.0.phase.borrow() >= Phase::Closing
     }
 
-    /// Completes when [`Self::is_announced`] holds.
+    /// Completes when [`Self::is_announced`] becomes true.
     pub fn announced(&self) -> impl Future<Output = ()> + Send + use<> {
         self.clone().reached(Phase::Announced)
     }
 
-    /// Completes when [`Self::is_closing`] holds.
+    /// Completes when [`Self::is_closing`] becomes true.
     pub fn closing(&self) -> impl Future<Output = ()> + Send + use<> {
         self.clone().reached(Phase::Closing)
     }

@@ -1,4 +1,4 @@
-//! A TCP connection, below TLS. An accepted one holds a permit of the `ConnectionLimiter`, counts
+//! A TCP connection, below TLS. An accepted one owns a permit of the `ConnectionLimiter`, counts
 //! its bytes, and fails when it is evicted.
 
 use std::future::Future as _;
@@ -17,7 +17,7 @@ use crate::connection_limiter::{ConnectionPermit, Protection};
 #[derive(Debug)]
 pub struct Socket {
     stream: TcpStream,
-    /// The client that a proxy has named.
+    /// The client address that a proxy has reported.
     client: Option<SocketAddr>,
     /// Declared after `stream`, so that it is returned after the descriptor is closed.
     permit: Option<Box<ConnectionPermit>>,
@@ -44,6 +44,7 @@ impl EvictionSignal {
         {
             *self = Self::Evicted;
         }
+
         if matches!(self, Self::Evicted) {
             let text = "the connection was closed to make room for a new one";
             return Err(Error::new(ErrorKind::ConnectionAborted, text));
@@ -97,6 +98,7 @@ impl Socket {
         let stream = Pin::new(&mut self.stream);
         let Some(permit) = &mut self.permit else { return write(stream, context) };
         permit.ends_writes.check(context)?;
+
         let bytes = ready!(write(stream, context))?;
         permit.count(bytes);
         Poll::Ready(Ok(bytes))
@@ -112,6 +114,7 @@ impl AsyncRead for Socket {
         let Self { stream, permit, .. } = self.get_mut();
         let Some(permit) = permit else { return Pin::new(stream).poll_read(context, buffer) };
         permit.ends_reads.check(context)?;
+
         let filled_before = buffer.filled().len();
         ready!(Pin::new(stream).poll_read(context, buffer))?;
         permit.count(buffer.filled().len() - filled_before);

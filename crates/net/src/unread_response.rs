@@ -27,13 +27,13 @@ use crate::limits::MIN_COUNTED_RESPONSE_BYTES;
 pub const NOT_READ_IN_TIME: &str = "the response was not read in time";
 
 /// Charges an encoded response to `budget` until the returned bytes and all their clones are
-/// dropped. Returns `None` if there is no room. A small response always passes.
+/// dropped. Returns `None` if the budget is exhausted. A small response always passes.
 #[must_use]
 pub fn charge_response(bytes: Bytes, budget: &Budget) -> Option<Bytes> {
     if bytes.len() < MIN_COUNTED_RESPONSE_BYTES {
         return Some(bytes);
     }
-    let permit = budget.hold(bytes.len())?;
+    let permit = budget.try_reserve(bytes.len())?;
     Some(Bytes::from_owner(ChargedBytes { bytes, _permit: permit }))
 }
 
@@ -83,9 +83,11 @@ impl<T> WeakBuffered<T> {
         self.0.strong_count() == 0
     }
 
-    /// Frees the response, if it still waits.
+    /// Frees the response, unless it was taken before.
     pub fn discard(&self) {
-        drop(self.0.upgrade().and_then(|slot| Buffered(slot).take()));
+        if let Some(slot) = self.0.upgrade() {
+            drop(Buffered(slot).take());
+        }
     }
 }
 
@@ -104,6 +106,7 @@ impl ResponseLimits {
     pub async fn buffer(self, response: Response, budget: &Budget) -> Response {
         let Self { timeout, to_status } = self;
         let (parts, mut rest) = response.into_parts();
+
         // The response is encoded here, so that its size is known.
         let first_frame =
             match std::future::poll_fn(|context| Pin::new(&mut rest).poll_frame(context)).await {
@@ -111,6 +114,7 @@ impl ResponseLimits {
                 Some(Err(error)) => return Status::from_error(error.into()).into_http(),
                 None => return Response::from_parts(parts, Body::empty()),
             };
+
         let is_counted =
             first_frame.data_ref().is_some_and(|data| data.len() >= MIN_COUNTED_RESPONSE_BYTES);
         let first_frame = match first_frame.into_data() {
@@ -120,17 +124,21 @@ impl ResponseLimits {
         let Some(buffered) = first_frame.map(Buffered::new) else {
             return to_status("too many responses are unread").into_http();
         };
-        let expiry_task = is_counted.then(|| {
-            let buffered = buffered.downgrade();
-            let task = tercet_runtime::spawn(async move {
-                sleep(timeout).await;
-                buffered.discard();
-            });
-            task.abort_handle()
-        });
+
+        let expiry_task =
+            if is_counted { Some(discard_after(buffered.downgrade(), timeout)) } else { None };
         let body = BufferedBody { first: Some(buffered), rest, expiry_task, to_status };
         Response::from_parts(parts, Body::new(body))
     }
+}
+
+/// Starts a task that discards a response after `timeout`.
+fn discard_after(response: WeakBuffered<Frame<Bytes>>, timeout: Duration) -> AbortHandle {
+    let task = tercet_runtime::spawn(async move {
+        sleep(timeout).await;
+        response.discard();
+    });
+    task.abort_handle()
 }
 
 /// The body of a buffered response.
@@ -170,11 +178,12 @@ impl Drop for BufferedBody {
 
 /// Keeps `permit` until the response has ended.
 #[must_use]
-pub fn holding(response: Response, permit: BudgetPermit) -> Response {
+pub fn with_permit(response: Response, permit: BudgetPermit) -> Response {
     // The closure owns the permit, and is dropped with the body.
-    let hold = move |error| {
-        let _held = &permit;
-        error
-    };
-    response.map(|body| Body::new(body.map_err(hold)))
+    response.map(|body| {
+        Body::new(body.map_err(move |error| {
+            let _permit = &permit;
+            error
+        }))
+    })
 }

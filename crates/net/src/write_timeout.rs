@@ -31,6 +31,7 @@ impl WriteTimeout {
             self.deadline = None;
             return outcome;
         }
+
         let timeout = self.timeout;
         let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(timeout)));
         ready!(deadline.as_mut().poll(context));

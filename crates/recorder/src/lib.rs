@@ -14,9 +14,9 @@ use tercet_machine::{
 /// An entry that a test has applied. Each test has one file of these.
 #[derive(Clone, Debug)]
 pub struct RecordedEntry {
-    /// A test may have several.
+    /// The shard that applied it. A test may have several.
     pub shard: ShardId,
-    /// It falls when the test begins again with an empty shard.
+    /// The index of the entry. It decreases when the test begins again with an empty shard.
     pub index: LogIndex,
     /// The encoded entry.
     pub bytes: Bytes,
@@ -31,7 +31,7 @@ pub fn folder_of<M: Machine>() -> Option<PathBuf> {
     Some(folder.join(std::any::type_name::<M>()))
 }
 
-/// As [`Host::apply`].
+/// Records the entries, and passes them to [`Host::apply`].
 pub fn apply<M: Machine>(
     host: &mut Host<M>,
     entries: &[(LogIndex, Bytes)],
@@ -43,14 +43,14 @@ pub fn apply<M: Machine>(
     host.apply(entries, store)
 }
 
-/// As [`MemoryStore::run`].
+/// Records the command, and passes it to [`MemoryStore::run`].
 pub fn run<M: Machine>(
     store: &mut MemoryStore,
     host: &mut Host<M>,
     index: LogIndex,
     now: TimestampMs,
     command: &M::Command,
-) -> Result<M::Reply, String> {
+) -> Result<M::Reply, tercet_machine::RunError> {
     record(host, index, || MemoryStore::entry_of(index, now, command));
     store.run(host, index, now, command)
 }
@@ -64,7 +64,8 @@ fn record<M: Machine>(host: &Host<M>, index: LogIndex, encode: impl FnOnce() -> 
 
 fn append(folder: &Path, entry: &RecordedEntry) -> io::Result<()> {
     fs::create_dir_all(folder)?;
-    // A test's thread has its name.
+
+    // The test harness names each thread after its test.
     let path = folder.join(std::thread::current().name().unwrap_or("unnamed"));
     File::options().append(true).create(true).open(path)?.write_all(&entry.to_bytes())
 }

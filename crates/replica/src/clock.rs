@@ -66,6 +66,7 @@ impl ClockReadings {
     pub(crate) fn add(&mut self, wall_ms: u64) {
         let lowest_ms = wall_ms.saturating_sub(self.age_ms());
         let nearest_ms = self.own_ms.clamp(lowest_ms, wall_ms);
+
         self.readings_ms.push(nearest_ms);
         self.readings_ms.sort_unstable();
         self.reached_ms.push(if self.own_ms > wall_ms { lowest_ms } else { nearest_ms });
@@ -133,7 +134,8 @@ impl ClockState {
         let elapsed = u64::try_from(now.duration_since(self.at).as_nanos()).unwrap_or(u64::MAX);
         let correction = self.ahead_nanos.min(elapsed / SLEW_DIVISOR);
         self.ahead_nanos -= correction;
-        (self.nanos, self.at) = (self.nanos.saturating_add(elapsed - correction), now);
+        self.nanos = self.nanos.saturating_add(elapsed - correction);
+        self.at = now;
     }
 }
 
@@ -202,10 +204,11 @@ impl MachineClock {
     /// Whether the voters' clocks should be compared again: no majority has confirmed this node's
     /// wall clock, or it has jumped since.
     pub(crate) fn needs_readings(&self) -> bool {
-        self.state.lock().compared.is_none_or(|(wall_ms, at)| {
-            self.cluster_clock.now_ms().abs_diff(wall_ms.saturating_add(elapsed_ms(at)))
-                > TOLERANCE_MS
-        })
+        let state = self.state.lock();
+        let Some((wall_ms, compared_at)) = state.compared else { return true };
+
+        self.cluster_clock.now_ms().abs_diff(wall_ms.saturating_add(elapsed_ms(compared_at)))
+            > TOLERANCE_MS
     }
 
     /// Begins a comparison of the clocks of `voters` nodes.
@@ -222,9 +225,10 @@ impl MachineClock {
     }
 
     /// Corrects the time by the readings. Returns false if they are not those of a majority, or if
-    /// this node has taken another time meanwhile.
+    /// this node has adopted another time meanwhile.
     pub(crate) fn synchronize(&self, readings: &ClockReadings, shard: ShardTime) -> bool {
         let Some((earliest_ms, latest_ms)) = readings.bounds_ms() else { return false };
+
         let mut state = self.state.lock();
         let age_ms = readings.age_ms();
         let own = self.cluster_clock.report();
@@ -243,6 +247,8 @@ impl MachineClock {
         let latest_now_ms = latest_ms.saturating_add(age_ms);
         let max_ahead_ms = if follows_all_steps { MAX_TEST_SLEW_MS } else { MAX_CLOCK_STEP_MS };
         let is_far_ahead = before_ms > latest_now_ms.saturating_add(max_ahead_ms);
+
+        // The cluster time of this node follows the majority.
         if is_far_ahead && follows_all_steps {
             self.cluster_clock.accept(latest_now_ms, shard.epoch);
         } else if !are_far_apart(earliest_ms, latest_ms) {
@@ -250,24 +256,33 @@ impl MachineClock {
             let trusts_log = shard.can_be_set_back && shard.epoch == own.epoch && is_far_ahead;
             self.cluster_clock.confirm(if trusts_log { before_ms } else { earliest_now_ms });
         }
+
+        // The machine time steps forward. It steps back only if an operator has accepted an earlier time.
         let mut time_ms = before_ms.max(earliest_now_ms);
-        let report @ ClockReport { epoch, .. } = self.cluster_clock.report();
+        let report = self.cluster_clock.report();
         if report.is_news_for(shard.epoch) {
-            let set_back_to = (is_far_ahead && shard.can_be_set_back).then_some(latest_now_ms);
-            time_ms = set_back_to.unwrap_or(time_ms);
-            let set_back_to =
-                set_back_to.map(TimestampMs).or_else(|| state.pending_set_back(shard));
-            state.announcement = Some(SystemCommand::AcceptTime { epoch, set_back_to });
+            let set_back_to = if is_far_ahead && shard.can_be_set_back {
+                time_ms = latest_now_ms;
+                Some(TimestampMs(latest_now_ms))
+            } else {
+                state.pending_set_back(shard)
+            };
+            state.announcement =
+                Some(SystemCommand::AcceptTime { epoch: report.epoch, set_back_to });
         } else if shard.last_entry.0 > 0 && self.is_unmeasured_jump(before_ms, time_ms) {
-            state.announcement = Some(SystemCommand::HoldExpiry { time: TimestampMs(time_ms) });
+            // This command suspends expiry until an operator accepts the time.
+            state.announcement = Some(SystemCommand::SuspendExpiry { time: TimestampMs(time_ms) });
         }
+
         if time_ms != before_ms {
             state.nanos = time_ms.saturating_mul(NANOS_PER_MS);
         }
+        // What remains ahead of the majority is lost by running slower.
         state.ahead_nanos = state.nanos.saturating_sub(latest_now_ms.saturating_mul(NANOS_PER_MS));
-        let differs = |ms: u64| ms.abs_diff(readings.own_ms) > TOLERANCE_MS;
-        let is_confirmed = !differs(earliest_ms) && !differs(latest_ms);
-        state.compared = is_confirmed.then_some((readings.own_ms, readings.at));
+
+        let is_confirmed = earliest_ms.abs_diff(readings.own_ms) <= TOLERANCE_MS
+            && latest_ms.abs_diff(readings.own_ms) <= TOLERANCE_MS;
+        state.compared = if is_confirmed { Some((readings.own_ms, readings.at)) } else { None };
         true
     }
 
@@ -294,7 +309,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_large_jump_is_announced_to_the_state_machine() {
         const DAY_MS: u64 = 86_400_000;
-        let hold = |day| Some(SystemCommand::HoldExpiry { time: TimestampMs(day * DAY_MS) });
+        let hold = |day| Some(SystemCommand::SuspendExpiry { time: TimestampMs(day * DAY_MS) });
         let accept = |day: Option<u64>| {
             let set_back_to = day.map(|day| TimestampMs(day * DAY_MS));
             Some(SystemCommand::AcceptTime { epoch: 1, set_back_to })

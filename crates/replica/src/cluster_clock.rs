@@ -1,4 +1,4 @@
-//! The cluster time: what a node takes for the true time. It is the node's system clock, unless that
+//! The cluster time: what a node believes to be the true time. It is the node's system clock, unless that
 //! has made a large step.
 //!
 //! Nodes usually share one time server, so their system clocks fail together. A step of a month
@@ -9,9 +9,9 @@
 //!  the system clock steps by up to a minute   the cluster time follows
 //!  it steps further                           the cluster time does not; health reports the offset
 //!  the machine was suspended                  that is no step
-//!  a node starts                              it takes the time of a running node
+//!  a node starts                              it adopts the time of a running node
 //!  all nodes start                            a majority of a shard's voters confirms the time
-//!  an operator accepts the system clocks      the time epoch rises, and all nodes take that time
+//!  an operator accepts the system clocks      the time epoch rises, and all nodes adopt that time
 //! ```
 //! The time of each shard follows the cluster time of its voters; see [`crate::clock`].
 //!
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use crate::limits::MAX_CLOCK_STEP_MS;
 
-/// Health reports this many signatures in a row that had another time.
+/// Health reports a problem after this many signatures in a row were refused for their time.
 const REFUSALS_TO_REPORT: u32 = 3;
 /// It does so for this long after the last one.
 const REFUSALS_REPORTED_FOR: Duration = Duration::from_secs(60);
@@ -90,16 +90,22 @@ pub(crate) const fn are_far_apart(first_ms: u64, second_ms: u64) -> bool {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct ClockReport {
     /// The cluster time.
+    #[bilrost(1)]
     pub time_ms: u64,
+    #[bilrost(2)]
     pub system_ms: u64,
     /// Rises each time that an operator accepts the system clocks.
+    #[bilrost(3)]
     pub epoch: u64,
     /// A majority has agreed on this time. Until then it is only this node's system clock.
+    #[bilrost(4)]
     pub is_confirmed: bool,
     /// For how long monotonic clocks have measured this time without a break, here and on the nodes
     /// from which it was taken.
+    #[bilrost(5)]
     pub measured_ms: u64,
     /// An operator has accepted this time, and some node has been running ever since.
+    #[bilrost(6)]
     pub is_accepted: bool,
 }
 
@@ -194,7 +200,7 @@ impl ClusterClock {
         self.state.lock().advance_ms = advance_ms;
     }
 
-    /// The cluster time without the advance of a test: what other programs take for the time.
+    /// The cluster time without the advance of a test, which is the time that other programs see.
     #[must_use]
     pub fn real_time_ms(&self) -> u64 {
         let state = self.read();
@@ -228,8 +234,11 @@ impl ClusterClock {
         check: impl Fn(u64) -> Result<(), E>,
     ) -> Result<(), E> {
         let [time_s, others @ ..] = self.signature_times_s();
-        let result = check(time_s)
-            .or_else(|error| others.into_iter().find_map(|it| check(it).ok()).ok_or(error));
+        let mut result = check(time_s);
+        if result.is_err() && others.into_iter().any(|other_s| check(other_s).is_ok()) {
+            result = Ok(());
+        }
+
         let refusals = &mut self.state.lock().refusals;
         *refusals = match *refusals {
             _ if result.is_ok() => None,
@@ -278,15 +287,21 @@ impl ClusterClock {
         let mut state = self.state.lock();
         let last = state.report;
         let system_ms = (self.system)();
+
         let mut passed_ms = whole_ms(state.read_at.elapsed());
         state.read_at += Duration::from_millis(passed_ms);
         if are_far_apart(system_ms, last.system_ms.saturating_add(passed_ms)) {
+            // This is no step if the machine was suspended, which the monotonic clock does not count.
             let suspended_ms = (self.suspended_ms)().max(state.suspended_ms);
-            passed_ms += suspended_ms - std::mem::replace(&mut state.suspended_ms, suspended_ms);
+            passed_ms += suspended_ms - state.suspended_ms;
+            state.suspended_ms = suspended_ms;
         }
+
         state.report.system_ms = system_ms;
         state.report.measured_ms = last.measured_ms.saturating_add(passed_ms);
-        if !are_far_apart(system_ms, last.system_ms.saturating_add(passed_ms)) {
+
+        let has_stepped = are_far_apart(system_ms, last.system_ms.saturating_add(passed_ms));
+        if !has_stepped {
             state.set_time(last.time_ms.saturating_add(system_ms).saturating_sub(last.system_ms));
         } else if last.is_confirmed {
             state.set_time(last.time_ms.saturating_add(passed_ms));
@@ -299,7 +314,7 @@ impl ClusterClock {
         state
     }
 
-    /// Takes the time of a peer that knows better: it has a later epoch, or this node has just
+    /// Adopts the time of a peer that knows better: it has a later epoch, or this node has just
     /// started.
     pub(crate) fn observe(&self, peer: ClockReport) {
         self.observe_epoch(peer.epoch);
@@ -308,9 +323,11 @@ impl ClusterClock {
             state.disputed_offset_ms =
                 peer.time_ms.wrapping_sub(state.report.system_ms).cast_signed();
         }
+
         if state.report.is_confirmed || !peer.is_confirmed || peer.epoch < state.report.epoch {
             return;
         }
+
         state.set_time(peer.time_ms);
         state.report.is_confirmed = true;
         state.report.measured_ms = peer.measured_ms;
@@ -332,7 +349,8 @@ impl ClusterClock {
     /// Sets the time on which a majority has agreed, unless there is one already.
     pub(crate) fn confirm(&self, time_ms: u64) {
         let mut state = self.read();
-        if !std::mem::replace(&mut state.report.is_confirmed, true) {
+        if !state.report.is_confirmed {
+            state.report.is_confirmed = true;
             state.set_time(time_ms);
         }
     }

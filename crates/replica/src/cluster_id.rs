@@ -5,8 +5,9 @@
 //! node, which has no data yet, adopts the id of the cluster that first writes to it. Messages with
 //! another id are refused. Only the status request `Hello` is answered, because it changes nothing.
 //!
-//! Invariant: a node that has any data never takes the id of a peer.
+//! Invariant: a node that has any data never adopts the id of a peer.
 
+use std::num::ParseIntError;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -50,10 +51,10 @@ impl fmt::Display for ClusterId {
 }
 
 impl FromStr for ClusterId {
-    type Err = ();
+    type Err = ParseIntError;
 
-    fn from_str(text: &str) -> Result<Self, ()> {
-        u64::from_str_radix(text, 16).map(Self).map_err(drop)
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        u64::from_str_radix(text, 16).map(Self)
     }
 }
 
@@ -70,14 +71,13 @@ pub enum ClusterIdError {
 }
 
 /// Stores an id durably.
-type StoreEpoch = dyn Fn(ClusterId) -> io::Result<()> + Send + Sync;
+type StoreClusterId = dyn Fn(ClusterId) -> io::Result<()> + Send + Sync;
 
-/// Holds the cluster id of a running node, and checks the ids of incoming requests against
-/// it.
+/// Has the cluster id of a running node, and checks the ids of incoming requests against it.
 pub(crate) struct ClusterGuard {
     /// This node's id. It is `None` while the node is blank and has not joined a cluster.
     own: Mutex<Option<ClusterId>>,
-    store: Box<StoreEpoch>,
+    store: Box<StoreClusterId>,
     warned_at: Mutex<Option<Instant>>,
 }
 

@@ -54,11 +54,12 @@ impl ClusterLevel {
         FeatureLevel(self.current.load(Ordering::Acquire))
     }
 
-    /// Notes that a replica or another node uses `level`.
+    /// Records that a replica or another node uses `level`. Fails if this process does not support it.
     pub(crate) fn observe(&self, level: FeatureLevel) -> Result<(), UnsupportedLevel> {
         if level > self.supported {
             return Err(UnsupportedLevel { level, supported: self.supported });
         }
+
         if level > self.current() {
             self.current.fetch_max(level.0, Ordering::AcqRel);
         }
@@ -72,6 +73,7 @@ impl ClusterLevel {
         if required <= current {
             return Ok(());
         }
+
         Err(ProposeError::NotApplied(format!(
             "this needs feature level {required}, but the cluster has level {current} until every node \
              runs the newer release"

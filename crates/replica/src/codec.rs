@@ -51,12 +51,15 @@ impl Frame {
                 (MEMBERSHIP, MembershipLayout::from(membership).to_bytes())
             }
         };
+
         let mut header_fields = Writer::with_capacity(FRAME_HEADER_BYTES - CHECKSUM_BYTES);
         write_log_id(&mut header_fields, &entry.log_id());
         header_fields.u8(kind);
+
         let mut checksum = crc32fast::Hasher::new();
         checksum.update(header_fields.as_slice());
         checksum.update(&payload);
+
         let mut head = Writer::with_capacity(FRAME_HEADER_BYTES);
         head.u32(checksum.finalize());
         head.raw(header_fields.as_slice());
@@ -95,7 +98,8 @@ impl Frame {
 /// Whether `head` is the frame head of the entry `id`. False if `head` is empty.
 fn is_head_of(head: &Bytes, id: &LogId) -> bool {
     let mut input = Reader::new(head.clone());
-    input.u32().and_then(|_| read_log_id(&mut input)).is_ok_and(|stored_id| stored_id == *id)
+    let Ok(_checksum) = input.u32() else { return false };
+    read_log_id(&mut input).is_ok_and(|stored_id| stored_id == *id)
 }
 
 /// The size of an entry's commands.
@@ -120,6 +124,7 @@ pub(crate) fn read_entry(frame: &Bytes) -> Result<Entry, DecodeError> {
         MEMBERSHIP => EntryPayload::Membership(read_membership(&mut input)?),
         tag => return Err(DecodeError::Unknown { what: "entry kind", tag }),
     };
+
     input.end()?;
     Ok(Entry { log_id, payload })
 }
@@ -136,11 +141,10 @@ pub(crate) fn with_checksum(bytes: &[u8]) -> Bytes {
 pub(crate) fn verify_checksum(record: &Bytes) -> Result<Reader, DecodeError> {
     let checksum = Reader::new(record.clone()).u32()?;
     let body = record.slice(CHECKSUM_BYTES..);
-    if crc32fast::hash(&body) == checksum {
-        Ok(Reader::new(body))
-    } else {
-        Err(DecodeError::Invalid("checksum"))
+    if crc32fast::hash(&body) != checksum {
+        return Err(DecodeError::Invalid("checksum"));
     }
+    Ok(Reader::new(body))
 }
 
 pub(crate) fn write_log_id(out: &mut Writer, id: &LogId) {
@@ -205,6 +209,7 @@ fn read_membership(input: &mut Reader) -> Result<Membership<u64, BasicNode>, Dec
     if nodes.iter().any(|(_, addr)| addr.len() > MAX_NODE_ADDRESS_BYTES) {
         return Err(DecodeError::Invalid("node address"));
     }
+
     let configs: Vec<BTreeSet<u64>> =
         configs.into_iter().map(|config| config.into_iter().collect()).collect();
     let nodes: BTreeMap<u64, BasicNode> =

@@ -45,11 +45,11 @@ pub(crate) fn shards_in(data_dir: &Path) -> io::Result<BTreeSet<ShardId>> {
     let mut shards = BTreeSet::new();
     for entry in fs::read_dir(data_dir)? {
         let name = entry?.file_name();
-        let number = name
-            .to_string_lossy()
-            .strip_prefix(SHARD_DIR_PREFIX)
-            .and_then(|digits| digits.parse().ok());
-        shards.extend(number.map(ShardId));
+        if let Some(digits) = name.to_string_lossy().strip_prefix(SHARD_DIR_PREFIX)
+            && let Ok(number) = digits.parse()
+        {
+            shards.insert(ShardId(number));
+        }
     }
     Ok(shards)
 }
@@ -85,7 +85,11 @@ pub(crate) fn undo_interrupted_restore(data_dir: &Path) -> io::Result<()> {
         fs::remove_dir_all(shard_dir(data_dir, shard))?;
     }
     remove_dir_if_exists(&data_dir.join(LOG))?;
-    [LOG_MARKER, IDENTITY, RESTORED].iter().try_for_each(|name| remove_marker(data_dir, name))
+
+    for name in [LOG_MARKER, IDENTITY, RESTORED] {
+        remove_marker(data_dir, name)?;
+    }
+    Ok(())
 }
 
 /// Fails if a restore has begun and not ended. The node would otherwise start without the backup's data.
@@ -115,16 +119,19 @@ pub(crate) fn lock_data_dir(lock: File) -> Result<File, StartError> {
 /// Fails if a directory that has shards lacks a file that is created before the first shard. Such
 /// a file was lost, and a new one would hide the loss.
 pub(crate) fn check_complete(data_dir: &Path) -> io::Result<()> {
-    let has_log = || fs::read_dir(data_dir.join(LOG)).is_ok_and(|mut files| files.next().is_some());
     if shards_in(data_dir)?.is_empty() {
-        Ok(())
-    } else if !data_dir.join(IDENTITY).exists() {
-        Err(damaged_file(&data_dir.join(IDENTITY), "it is missing"))
-    } else if !has_log() {
-        Err(damaged_file(&data_dir.join(LOG), "it is missing or empty"))
-    } else {
-        Ok(())
+        return Ok(());
     }
+
+    if !data_dir.join(IDENTITY).exists() {
+        return Err(damaged_file(&data_dir.join(IDENTITY), "it is missing"));
+    }
+
+    let has_log = fs::read_dir(data_dir.join(LOG)).is_ok_and(|mut files| files.next().is_some());
+    if !has_log {
+        return Err(damaged_file(&data_dir.join(LOG), "it is missing or empty"));
+    }
+    Ok(())
 }
 
 /// The error for a file that a start cannot trust.
@@ -143,6 +150,7 @@ pub fn read_file(path: &Path) -> io::Result<Option<String>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         bytes => bytes?,
     };
+
     match String::from_utf8_lossy(&bytes).trim_end().rsplit_once('\n') {
         Some((text, last)) if last == checksum_line(text) => Ok(Some(text.to_owned())),
         _ => Err(damaged_file(path, "its checksum is wrong")),
@@ -156,8 +164,12 @@ pub fn replace_file(path: &Path, text: &str) -> io::Result<()> {
     let mut file = File::create(&temporary_path)?;
     file.write_all(format!("{text}\n{}\n", checksum_line(text)).as_bytes())?;
     file.sync_all()?;
+
     fs::rename(&temporary_path, path)?;
-    path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+    if let Some(dir) = path.parent() {
+        File::open(dir)?.sync_all()?;
+    }
+    Ok(())
 }
 
 /// Creates a marker, durably.

@@ -79,6 +79,7 @@ impl DiskMonitor {
             slow_since: None,
             slow_until: None,
         });
+
         let monitor = Arc::new(Self { timers, volume, readings });
         tercet_runtime::spawn(run_probes(Arc::downgrade(&monitor), ticker, probe));
         monitor
@@ -91,8 +92,9 @@ impl DiskMonitor {
 
     /// Starts to read the space in the background, unless the last reading is recent.
     pub(crate) fn refresh_space(self: &Arc<Self>) {
-        let is_old = |at: &mut Instant| at.elapsed() >= DISK_SPACE_INTERVAL;
-        if self.readings.lock().space_read_at.take_if(is_old).is_some() {
+        let old_reading =
+            self.readings.lock().space_read_at.take_if(|at| at.elapsed() >= DISK_SPACE_INTERVAL);
+        if old_reading.is_some() {
             let monitor = Arc::clone(self);
             tercet_runtime::spawn(async move { monitor.read_space().await });
         }
@@ -101,8 +103,10 @@ impl DiskMonitor {
     async fn read_space(&self) {
         let volume = self.volume.clone();
         let Ok(space) = run_blocking(move || volume.space()).await else { return };
+
         let mut readings = self.readings.lock();
-        (readings.space, readings.space_read_at) = (space, Some(Instant::now()));
+        readings.space = space;
+        readings.space_read_at = Some(Instant::now());
     }
 
     pub(crate) fn health(&self) -> DiskHealth {
@@ -131,11 +135,13 @@ impl DiskMonitor {
 
     fn record_probe(&self, began: Instant, has_failed: bool) {
         let mut readings = self.readings.lock();
-        // On a full disk a failed write is no further fault.
-        readings.last_duration = match has_failed && !readings.space.is_nearly_full() {
-            true => self.timers.hanging_after(),
-            false => began.elapsed(),
+        // A failed write counts as a hanging one, except on a full disk, where it is no further fault.
+        readings.last_duration = if has_failed && !readings.space.is_nearly_full() {
+            self.timers.hanging_after()
+        } else {
+            began.elapsed()
         };
+
         if readings.last_duration < self.timers.slow_after() {
             readings.slow_since = None;
         } else {
@@ -145,6 +151,7 @@ impl DiskMonitor {
                 readings.slow_until = Some(Instant::now() + recovery);
             }
         }
+
         readings.running_since = None;
     }
 }
@@ -154,10 +161,12 @@ async fn run_probes(monitor: Weak<DiskMonitor>, ticker: Ticker, probe: Probe) {
     loop {
         ticker.sleep(pause).await;
         let Some(monitor) = monitor.upgrade() else { return };
+
         let began = Instant::now();
         monitor.readings.lock().running_since = Some(began);
         let running = probe();
         let (written, ()) = join(running, monitor.read_space()).await;
+
         let was_fast = monitor.readings.lock().last_duration < monitor.timers.slow_after();
         monitor.record_probe(began, written.is_err());
         if let Err(error) = written
@@ -166,6 +175,7 @@ async fn run_probes(monitor: Weak<DiskMonitor>, ticker: Ticker, probe: Probe) {
         {
             tracing::warn!(%error, "cannot write to the data directory");
         }
+
         pause = if monitor.is_fast() { DISK_PROBE_PAUSE } else { Duration::ZERO };
     }
 }
@@ -178,9 +188,12 @@ pub(crate) fn data_dir_probe(file: File, log: Weak<dyn LogEngine>) -> Probe {
         let (sender, logged) = oneshot::channel();
         if let Some(log) = log.upgrade() {
             // A failed log stops the node, so the result is not needed.
-            let done = Box::new(move |_: io::Result<()>| sender.send(()).unwrap_or_default());
+            let done = Box::new(move |_: io::Result<()>| {
+                let _ = sender.send(());
+            });
             log.submit(LogJob { shard: ShardId::DIRECTORY, ops: Vec::new(), done: Some(done) });
         }
+
         let file = Arc::clone(&file);
         let write =
             run_blocking(move || file.write_all_at(b"\n", 0).and_then(|()| file.sync_data()));

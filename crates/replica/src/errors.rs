@@ -140,6 +140,11 @@ impl StartError {
         }
     }
 
+    /// The error for a shard of a backup that cannot be installed.
+    pub(crate) fn restore(shard: ShardId, error: &dyn std::fmt::Display) -> Self {
+        Self::Restore { shard, reason: error.to_string() }
+    }
+
     pub(crate) fn damaged(shard: ShardId, error: &dyn std::fmt::Display) -> Self {
         Self::Damaged { shard, reason: error.to_string() }
     }

@@ -49,7 +49,7 @@ pub(crate) struct NodeMetadata {
 }
 
 impl NodeMetadata {
-    /// Notes the feature level of a replica, before it writes rows of that level.
+    /// Records the feature level of a replica, before it writes rows of that level.
     pub(crate) fn adopt_level(&self, level: FeatureLevel) -> io::Result<()> {
         (self.record_level)(level)?;
         self.level.observe(level).map_err(io::Error::other)
@@ -127,13 +127,13 @@ impl DataDirIdentity {
 
     /// Fails if the directory has data that a build with level `supported` cannot read.
     pub(crate) fn check_supported(&self, supported: FeatureLevel) -> Result<(), StartError> {
-        match self.feature_level > supported {
-            true => Err(StartError::NewerFeatureLevel {
+        if self.feature_level > supported {
+            return Err(StartError::NewerFeatureLevel {
                 found: self.feature_level.0,
                 supported: supported.0,
-            }),
-            false => Ok(()),
+            });
         }
+        Ok(())
     }
 }
 
@@ -161,6 +161,7 @@ impl IdentityFile {
                 new
             }
         };
+
         content.check_supported(supported)?;
         if content.node != node {
             return Err(StartError::WrongNode { found: content.node, expected: node });
@@ -178,8 +179,10 @@ impl IdentityFile {
     /// Makes the guard for this directory's cluster id. A directory without data (`is_blank`)
     /// and without a stored id adopts the id of the cluster that it joins.
     pub(crate) fn cluster_guard(self: &Arc<Self>, is_blank: bool) -> ClusterGuard {
-        let (identity, cluster_id) = (Arc::clone(self), self.content.lock().cluster_id);
-        let own = (!is_blank || cluster_id != ClusterId::NONE).then_some(cluster_id);
+        let cluster_id = self.content.lock().cluster_id;
+        let own = if is_blank && cluster_id == ClusterId::NONE { None } else { Some(cluster_id) };
+
+        let identity = Arc::clone(self);
         ClusterGuard::new(own, move |cluster_id| identity.set_cluster_id(cluster_id))
     }
 
@@ -192,6 +195,7 @@ impl IdentityFile {
         let mut content = self.content.lock();
         let mut updated = *content;
         change(&mut updated);
+
         if updated != *content {
             updated.write(&self.path)?;
             *content = updated;

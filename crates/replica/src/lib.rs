@@ -44,7 +44,7 @@ mod ticker;
 mod timers;
 mod volume;
 
-pub use cluster::{AcceptedTime, ClocksDisagree, EmptyShard, Replicas, parse_zone};
+pub use cluster::{AcceptedTime, ClocksDisagree, EmptyShard, InvalidZone, Replicas, parse_zone};
 pub use cluster_clock::{ClusterClock, WallClock, system_wall_clock, system_wall_nanos};
 pub use cluster_level::UnsupportedLevel;
 pub use data_dir::{read_file, replace_file};
@@ -56,15 +56,15 @@ pub use net::{
     ConnectionClass, ForwardedCallHandler, GrpcTransport, LinkFault, NodeTls, PeerTraffic,
     ReplicationService, Transport, TransportError, VectoredMessage, wire,
 };
-pub use node::{Fsyncs, RaftNode, RaftNodeConfig};
+pub use node::{FsyncSummary, Fsyncs, RaftNode, RaftNodeConfig};
 pub use restore::{FilePieces, RestoreHooks, ShardBackup, open_backup_rows, verify_backup_files};
 pub use scrub::{ScrubSchedule, ScrubStats};
 pub use shard::{
     Applied, Commit, ErrorClass, ExportPart, ExportStream, Leader, LeaderMessage, LeaderRequest,
-    MemberChange, MemberError, NoResponse, OutboxStreamStatus, PendingReply, ProposeError,
-    RaftGroup, ReadError, ReplicaHealth, Retries, Role, ShardError, ShardStatus, TimerSource,
-    Urgency, View,
+    MemberChange, MemberError, MemberStatus, NoResponse, OutboxStreamStatus, PendingReply,
+    ProposeError, RaftGroup, ReadError, ReplicaHealth, Retries, Role, ShardError, ShardStatus,
+    TimerSource, Urgency, View,
 };
-pub use state::{ChangeListener, RowStoreMemory};
+pub use state::{ChangeListener, InvalidRowStoreMemory, RowStoreMemory};
 pub use timers::RaftTimers;
 pub use volume::{Volume, VolumeSpace};

@@ -21,13 +21,14 @@ pub const MAX_APPEND_BYTES: usize = 128 * 1024;
 pub const MAX_MESSAGE_BYTES: usize = 40 * 1024 * 1024;
 /// Entries and snapshots travel in HTTP/2 frames of at most this size. Only whole frames count as progress.
 pub const MAX_STREAM_FRAME_BYTES: usize = 32 * 1024;
-/// Time from the first to the last byte of a message of the replication protocol. It is enough for the largest one at
-/// 100 kB/s. Pings notice a dead peer far sooner.
+/// Time from the first to the last byte of a message of the replication protocol. It is enough for the
+/// largest one at 100 kB/s. Pings notice a dead peer far sooner.
 pub const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// Bytes of partly received messages from one peer. Without TLS all peers count as one.
 pub const MAX_PEER_BUFFER_BYTES: usize = 512 * 1024 * 1024;
 /// Bytes of partly received messages from all peers.
 pub const MAX_TOTAL_PEER_BUFFER_BYTES: usize = 1024 * 1024 * 1024;
+
 /// Approximate bytes that one fsync of the log makes durable.
 pub const MAX_FSYNC_BYTES: usize = 8 * 1024 * 1024;
 /// A write of the log up to this size counts as small. After several small writes the space ahead
@@ -54,11 +55,12 @@ pub const MAX_SPARE_SEGMENTS: usize = 4;
 pub const MIN_GC_SEGMENTS: u64 = 16;
 /// Bytes that garbage collection copies after each write. The last entry can exceed it.
 pub const GC_STEP_BYTES: usize = 1024 * 1024;
-/// The size of the tail cache, which holds the newest entries of all shards of a process. Entries
+/// The size of the tail cache, which contains the newest entries of all shards of a process. Entries
 /// that are not synced yet can exceed it.
 pub const TAIL_CACHE_BYTES: usize = 8 * 1024 * 1024;
 /// Bytes of the tail cache that each shard may keep even if the cache is full or the shard is idle.
 pub const MIN_TAIL_CACHE_SHARE_BYTES: usize = 1024 * 1024;
+
 /// Bytes of the log that are read at a time for neighbouring bodies.
 pub const READ_BLOCK_BYTES: usize = 128 * 1024;
 /// The blocks that are loaded ahead of the consumers of a backlog.
@@ -72,6 +74,7 @@ pub const MAX_SHARED_READ_BLOCKS: usize = 256;
 /// A body is read through the read buffer only if both its size and its distance from the previous
 /// body are at most this.
 pub const MAX_READ_BUFFER_GAP_BYTES: usize = READ_BLOCK_BYTES / 16;
+
 /// Bytes of one snapshot chunk. The last body can exceed it.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
 /// Proposals of one shard that wait for a log entry. Further ones fail as not applied.
@@ -98,13 +101,15 @@ pub const MAX_APPLY_AHEAD_BYTES: usize = 8 * 1024 * 1024;
 pub const MAX_APPLY_INLINE_BYTES: usize = 64 * 1024;
 /// How long a task waits inline for the state machine's lock before it uses `block_in_place`.
 pub const MAX_APPLY_LOCK_WAIT: Duration = Duration::from_micros(50);
+
 /// Attempts of a read from memory. A read that still lacks rows needs more of them than the block
-/// cache holds, and reads the disk under the shard's lock.
+/// cache can contain, and reads the disk under the shard's lock.
 pub const MAX_READ_ATTEMPTS: u32 = 64;
 /// Lookups and scans that one attempt of a read collects for loading from the disk.
 pub const MAX_READ_MISSES: usize = 2_048;
 /// Bytes of bodies after which a read stops loading, and makes its next attempt.
 pub const READ_AHEAD_BODY_BYTES: usize = 8 * 1024 * 1024;
+
 /// How long the leader delays sending a new commit index to a follower, so that the next entry can
 /// carry it.
 pub const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(2);
@@ -121,6 +126,7 @@ pub const CATCH_UP_QUIET_BYTES_PER_S: u64 = 64 * 1024;
 pub const MAX_CATCH_UP_SLEEP: Duration = Duration::from_millis(500);
 /// How often the live traffic is measured.
 pub const CATCH_UP_MEASURE_INTERVAL: Duration = Duration::from_millis(250);
+
 /// How long a starting node waits for the leader's answer in its rejoin check, which verifies that
 /// the node still has all entries that it acknowledged.
 pub const REJOIN_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -132,17 +138,20 @@ pub const DISK_RECOVERY_FACTOR: u32 = 5;
 /// While new data arrives, the free space is read this often. The data of one interval must fit
 /// into the reserve of the smallest volume.
 pub const DISK_SPACE_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The largest step of a system clock that a running cluster follows.
 pub const MAX_CLOCK_STEP_MS: u64 = 60_000;
-/// If a shard's time jumps by more than this while no node was running, expiry waits for an
-/// operator.
+/// If a shard's time jumps by more than this while no node was running, expiry is suspended until an
+/// operator resumes it.
 pub const MAX_UNMEASURED_JUMP_MS: u64 = 60 * 60_000;
 /// An idle shard writes an entry this often, so that its log shows until when it was running.
 pub const KEEP_ALIVE_INTERVAL_MS: u64 = 5 * 60_000;
+
 /// The largest factor by which Raft's timeouts can be scaled.
 pub const MAX_TIMER_SCALE: u64 = 20;
 /// Peers for which a node remembers the store id, which identifies their data directory.
 pub const MAX_STORE_IDS: usize = 1024;
+
 /// Rows are flushed, and the log is purged, after this many applied log bytes.
 pub const FLUSH_AFTER_LOG_BYTES: u64 = 96 * 1024 * 1024;
 /// Segments of the log that are kept if the volume has room. Followers then need no snapshot after
@@ -160,6 +169,7 @@ pub const LOG_ENTRIES_SLACK_DIVISOR: u64 = 4;
 /// For a slow member, or one that receives a snapshot, the log may grow to this multiple of its
 /// usual size.
 pub const MAX_LOG_RETENTION_FACTOR: u64 = 4;
+
 /// Bytes of one message body.
 pub const MAX_BODY_BYTES: usize = tercet_machine::limits::MAX_COMMAND_BYTES;
 /// Bodies up to this size are stored with the rows. An index entry would be about as large.
@@ -172,6 +182,7 @@ pub const RELOCATION_BATCH_BODIES: usize = 512;
 pub const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest pause between two batches of a relocation.
 pub const MAX_RELOCATION_PAUSE: Duration = Duration::from_millis(50);
+
 /// Damaged bodies that a replica can have until they are repaired. With more, it needs a snapshot.
 pub const MAX_QUARANTINED_BODIES: usize = 4_096;
 /// Bodies that are fetched from peers at a time.
@@ -185,6 +196,7 @@ pub const SCRUB_STEP_BYTES: u64 = 1024 * 1024;
 pub const SCRUB_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
 /// Delay of the first scrub, so that it does not compete with the start-up for the disk.
 pub const SCRUB_INITIAL_DELAY: Duration = Duration::from_secs(10 * 60);
+
 /// The longest write pause, in which a shard is exported or its replicas are compared.
 pub const MAX_WRITE_PAUSE: Duration = Duration::from_secs(10);
 /// Average size of the chunks into which a backup divides the bodies of a shard.
@@ -196,15 +208,17 @@ pub const MAX_BACKUP_CHUNK_BYTES: usize = 16 * 1024 * 1024;
 pub const EXPORT_PART_BYTES: usize = 1024 * 1024;
 /// Parts of an export that wait for the receiver.
 pub const MAX_EXPORT_PARTS_WAITING: usize = 4;
+
 /// Bytes of outbox records in one delivery.
 pub const MAX_OUTBOX_DELIVERY_BYTES: usize = 1024 * 1024;
 /// Outbox streams from one shard to another that are delivered concurrently.
 pub const OUTBOX_STREAMS_AT_ONCE: usize = 8;
+
 /// A shard's memtable is flushed at a tenth of the row stores' memory, and at most at this size.
 pub const MAX_MEMTABLE_BYTES: usize = 16 * 1024 * 1024;
 /// The flush threshold while all memtables of the process together exceed twice the usual one.
 pub const MIN_MEMTABLE_BYTES: usize = 256 * 1024;
-/// Tombstones in a row from which a scan remembers their range as a gap, so that later scans jump
+/// Consecutive tombstones from which a scan remembers their range as a gap, so that later scans jump
 /// over it. A jump costs about as much as passing this many.
 pub const MIN_GAP_TOMBSTONES: u64 = 16;
 /// Gaps that a shard remembers, about 150 bytes each. A queue needs up to three. At the limit all
@@ -226,6 +240,7 @@ pub const BLOCK_CACHE_SHARD_BITS: i32 = 2;
 pub const WRITE_BUFFER_BYTES: usize = 32 * 1024 * 1024;
 /// Table files that one shard keeps open, because the process may have a low limit of open files.
 pub const MAX_TABLE_FILES_OPEN: i32 = 256;
+
 /// Forwarded calls of one stream that run at the same time. It is more than the long polls of all
 /// of a node's connections. Further ones wait in the stream.
 pub const MAX_FORWARDED_CALLS: usize = 262_144;

@@ -46,7 +46,7 @@ pub(crate) fn run<T>(read: impl FnOnce() -> T) -> T {
 }
 
 /// Records the range that is scanned in RocksDB. It may be only a part of the caller's range.
-pub(crate) fn record_scan((from, to): (&[u8], &[u8])) {
+pub(crate) fn record_scan(from: &[u8], to: &[u8]) {
     if is_on() {
         LAST_SCAN.set(Some((from.to_vec(), to.to_vec())));
     }

@@ -1,8 +1,8 @@
 //! The Raft groups of one process, with their shared data directory and log.
 //!
 //! A process opens a [`RaftNode`], serves [`RaftNode::service`] to its peers, opens the directory
-//! and hosts its shards (see `cluster`), and then calls [`RaftNode::start_serving`]. Most other methods are operator commands, which are
-//! passed on to one shard.
+//! and hosts its shards (see `cluster`), and then calls [`RaftNode::start_serving`]. Most other
+//! methods are operator commands, which are passed on to one shard.
 //!
 //! A data directory is not opened while another process uses it.
 
@@ -86,6 +86,17 @@ pub struct RaftNodeConfig {
     pub shards_per_unit: u32,
 }
 
+/// How long the log's fsyncs take. The durations are 0 before the first one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FsyncSummary {
+    /// An upper bound of the median, in microseconds.
+    pub p50_us: u64,
+    /// An upper bound of the 99th percentile, in microseconds.
+    pub p99_us: u64,
+    /// The number of fsyncs.
+    pub count: u64,
+}
+
 /// A handle to the statistics of the log's fsyncs.
 #[derive(Clone, Debug)]
 pub struct Fsyncs(Arc<FsyncHistogram>);
@@ -134,7 +145,8 @@ pub struct RaftNode {
 }
 
 impl RaftNode {
-    /// Locks the data directory and opens the log. Must be called within a tokio runtime.
+    /// Locks the data directory and opens the log. Must be called within a tokio runtime. Fails if the
+    /// directory is in use, damaged, of another node, or of a format that this build does not read.
     pub fn open(config: RaftNodeConfig) -> Result<Self, StartError> {
         Self::open_on(Volume::of(&config.data_dir), config)
     }
@@ -148,10 +160,12 @@ impl RaftNode {
             .write(true)
             .open(config.data_dir.join(LOCK))?;
         let lock = lock_data_dir(lock)?;
+
         undo_interrupted_restore(&config.data_dir)?;
         check_complete(&config.data_dir)?;
         let identity = IdentityFile::open(&config.data_dir, config.node, config.max_feature_level)?;
         let store_ids = Arc::new(StoreIds::open(&config.data_dir, config.node)?);
+
         let fsync_histogram = Arc::new(FsyncHistogram::default());
         let log = open_log(&volume, &config.data_dir, &fsync_histogram)?;
         let cluster_guard = Arc::new(identity.cluster_guard(log.is_blank()));
@@ -160,37 +174,28 @@ impl RaftNode {
             let clock = Arc::clone(&clock);
             tls.certificates.use_clock(move || clock.now_ms());
         }
+
         let links = Links::new(config.tls.clone(), config.timers, Arc::clone(&cluster_guard));
         let transport = GrpcTransport::over(Arc::clone(&links), Arc::clone(&store_ids));
-        config.members.iter().for_each(|(node, address)| transport.register_peer(*node, address));
+        for (node, address) in &config.members {
+            transport.register_peer(*node, address);
+        }
         let peer_traffic = Arc::clone(&transport.traffic);
         let transport: Arc<dyn Transport> = Arc::new(transport);
+
         let level = Arc::new(ClusterLevel::up_to(config.max_feature_level));
         let shards = Arc::new(Shards::new(config.node, Arc::clone(&transport), Arc::clone(&level)));
-        let (weak_shards, wall) = (Arc::downgrade(&shards), Arc::clone(&config.wall));
-        let list_shards =
-            move || weak_shards.upgrade().map_or_else(Vec::new, |shards| shards.all());
-        let scrubber = Scrubber::start(ScrubConfig {
-            log: Arc::downgrade(&log),
-            shards: Box::new(list_shards),
-            schedule: config.scrub,
-            wall,
-        });
-        let (started, timers) = (Instant::now(), config.timers);
-        let (weak_shards, configured) = (Arc::downgrade(&shards), config.members.clone());
-        links.set_peers(Box::new(move || peers_of(config.node, &weak_shards, &configured)));
-        let weak_shards = Arc::downgrade(&shards);
-        let configured = config.members.clone();
-        tercet_runtime::spawn(monitor_links(
-            Arc::downgrade(&links),
-            Ticker::new(started, timers),
-            move || member_addresses(&weak_shards, &configured),
-        ));
+        let scrubber = start_scrubber(&config, &log, &shards);
+
+        let started = Instant::now();
+        let ticker = Ticker::new(started, config.timers);
+        start_link_monitor(&config, &links, &shards, ticker);
+
         // Opened again, because a clone of `lock` would hold the lock while a probe hangs.
         let probed = File::options().write(true).open(config.data_dir.join(LOCK))?;
         let probe = data_dir_probe(probed, Arc::downgrade(&log));
-        let disk_monitor =
-            DiskMonitor::start(timers, Ticker::new(started, timers), volume.clone(), probe);
+        let disk_monitor = DiskMonitor::start(config.timers, ticker, volume.clone(), probe);
+
         Ok(Self {
             disk_monitor,
             router: Arc::new(ShardRouter::new(
@@ -238,17 +243,22 @@ impl RaftNode {
     /// for each other.
     #[must_use]
     pub fn service(&self) -> ReplicationService {
-        let (router, store_ids) = (Arc::clone(&self.router), Arc::clone(&self.metadata.store_ids));
-        let handler = GrpcHandler::new(self.node(), router, store_ids, Arc::clone(&self.links));
+        let handler = GrpcHandler::new(
+            self.node(),
+            Arc::clone(&self.router),
+            Arc::clone(&self.metadata.store_ids),
+            Arc::clone(&self.links),
+        );
         ReplicationService::new(handler, self.config.tls.clone())
     }
 
     /// Opens a shard. In a cluster without a directory, all nodes become the members of a new one.
     /// With a directory, use [`Self::host_shards`] instead. Loading blocks the task.
     pub async fn add_shard<M: Machine>(&self, id: ShardId) -> Result<RaftGroup<M>, StartError> {
-        let damaged = |error| StartError::damaged(id, &error);
-        let log = ShardLog::open(id, Arc::clone(&self.log)).map_err(damaged)?;
-        let rows = run_in_place(|| self.open_rows(id, &log, M::DENSE_KEYS)).map_err(damaged)?;
+        let log = ShardLog::open(id, Arc::clone(&self.log))
+            .map_err(|error| StartError::damaged(id, &error))?;
+        let rows = run_in_place(|| self.open_rows(id, &log, M::DENSE_KEYS))
+            .map_err(|error| StartError::damaged(id, &error))?;
         self.open_shard(id, log, rows).await
     }
 
@@ -272,22 +282,30 @@ impl RaftNode {
     pub fn start_serving(&self) {
         let NodeMetadata { cluster_guard, store_ids, started, .. } = self.metadata.clone();
         store_ids.report_to(self.failed.clone());
-        let (node, mut peers) = (self.config.node, self.config.members.clone());
-        let (shards, transport) = (Arc::downgrade(&self.shards), Arc::clone(&self.transport));
+
+        let node = self.config.node;
+        let mut peers = self.config.members.clone();
+        let shards = Arc::downgrade(&self.shards);
+        let transport = Arc::clone(&self.transport);
         let ticker = Ticker::new(started, self.config.timers);
         let count_start = async move {
             // A directory without data may be replaced, so its counter stays 0.
             while cluster_guard.is_blank() {
                 ticker.tick().await;
             }
+
             if let Err(error) = store_ids.count_start().await {
                 tracing::warn!(%error, "cannot increase the start counter");
                 return;
             }
-            peers.extend(shards.upgrade().map(|shards| shards.nodes()).unwrap_or_default());
+
+            if let Some(shards) = shards.upgrade() {
+                peers.extend(shards.nodes());
+            }
             peers.remove(&node);
             announce_start(node, &peers, &*transport).await;
         };
+
         let closed = self.router.wait_closed();
         tercet_runtime::spawn(async move {
             tokio::select! {
@@ -336,6 +354,7 @@ impl RaftNode {
                 && self.expects_timer_sources.load(Ordering::Relaxed),
             failed: self.failed.clone(),
         };
+
         let shard: RaftGroup<M> = setup.open().await?;
         ShardControl::drain(&shard, self.is_drained());
         self.shards.open.write().insert(id, Arc::new(shard.clone()));
@@ -348,7 +367,7 @@ impl RaftNode {
         let mut failed = self.failed.subscribe();
         let reason = failed.wait_for(Option::is_some).await;
         // Cannot fail: `self` has the sender.
-        reason.map(|reason| reason.clone()).ok().flatten().unwrap_or_default()
+        reason.ok().and_then(|reason| reason.clone()).unwrap_or_default()
     }
 
     /// This node's id.
@@ -399,15 +418,14 @@ impl RaftNode {
         self.shards.all().iter().map(|shard| shard.status()).collect()
     }
 
-    /// Returns the p50 and the p99 of the log's fsync times, both as upper bounds in microseconds,
-    /// and the number of fsyncs.
+    /// A summary of the log's fsyncs since the process started.
     #[must_use]
-    pub fn fsyncs(&self) -> (u64, u64, u64) {
-        (
-            self.fsync_histogram.quantile_us(0.5),
-            self.fsync_histogram.quantile_us(0.99),
-            self.fsync_histogram.count(),
-        )
+    pub fn fsyncs(&self) -> FsyncSummary {
+        FsyncSummary {
+            p50_us: self.fsync_histogram.quantile_us(0.5),
+            p99_us: self.fsync_histogram.quantile_us(0.99),
+            count: self.fsync_histogram.count(),
+        }
     }
 
     /// The calls to other nodes since the process started.
@@ -455,7 +473,7 @@ impl RaftNode {
     #[must_use]
     pub fn nodes(&self) -> BTreeMap<u64, String> {
         let members = self.status().into_iter().flat_map(|status| status.members);
-        let nodes: BTreeMap<_, _> = members.map(|(node, address, _)| (node, address)).collect();
+        let nodes: BTreeMap<_, _> = members.map(|member| (member.node, member.address)).collect();
         if nodes.is_empty() { self.config.members.clone() } else { nodes }
     }
 
@@ -471,7 +489,8 @@ impl RaftNode {
         self.metadata.started.elapsed()
     }
 
-    /// The applied index of a shard, and the hash of all its rows at that index.
+    /// The applied index of a shard, and the hash of all its rows at that index. Fails with `NotOpen` if this
+    /// node has no replica of the shard, as the other operations on one shard do.
     pub fn state_hash(&self, id: ShardId) -> Result<(u64, Bytes), ShardError> {
         self.shards.find(id)?.state_hash()
     }
@@ -488,10 +507,13 @@ impl RaftNode {
         id: ShardId,
         change: MemberChange,
     ) -> Result<(), MemberError> {
-        let shard = self.shards.find(id).map_err(|error| match id.0 <= self.shard_count() {
-            true => MemberError::NotLeader,
-            false => MemberError::Invalid(error.to_string()),
-        })?;
+        let shard = match self.shards.find(id) {
+            Ok(shard) => shard,
+            // The shard exists, but has no replica on this node.
+            Err(_) if id.0 <= self.shard_count() => return Err(MemberError::NotLeader),
+            Err(error) => return Err(MemberError::Invalid(error.to_string())),
+        };
+
         shard.change_member(change).await
     }
 
@@ -517,13 +539,16 @@ impl RaftNode {
         } else {
             remove_marker(&self.config.data_dir, DRAINED)?;
         }
+
         let shards = self.shards.all();
-        shards.iter().for_each(|shard| shard.drain(is_drained));
+        for shard in &shards {
+            shard.drain(is_drained);
+        }
+
         if is_drained {
-            join_all(
-                shards.iter().map(|shard| transfer_and_wait(&**shard, DRAIN_TRANSFER_TIMEOUT)),
-            )
-            .await;
+            let transfers =
+                shards.iter().map(|shard| transfer_and_wait(&**shard, DRAIN_TRANSFER_TIMEOUT));
+            join_all(transfers).await;
         } else if was_drained {
             self.reclaim_leadership();
         }
@@ -582,8 +607,9 @@ impl RaftNode {
     #[must_use]
     pub fn leader_address(&self, id: ShardId) -> Option<String> {
         let status = self.shards.find(id).ok()?.status();
-        let leader = status.members.into_iter().find(|(node, _, _)| Some(*node) == status.leader);
-        leader.map(|(_, address, _)| address)
+        let leader =
+            status.members.into_iter().find(|member| Some(member.node) == status.leader)?;
+        Some(leader.address)
     }
 
     /// Flushes the rows of a shard and purges its log, except for the newest `kept_entries`. This
@@ -605,6 +631,7 @@ impl RaftNode {
         if let Ok(mut is_stopping) = timeout(SHUTDOWN_TIMEOUT, self.is_stopping.write()).await {
             *is_stopping = true;
         }
+
         let shards = self.shards.all();
         join_all(shards.iter().map(|shard| async {
             if timeout(SHUTDOWN_TIMEOUT, shard.shutdown()).await.is_err() {
@@ -612,6 +639,7 @@ impl RaftNode {
             }
         }))
         .await;
+
         self.router.close();
         self.shards.open.write().clear();
     }
@@ -623,6 +651,39 @@ impl Drop for RaftNode {
     fn drop(&mut self) {
         self.metadata.store_ids.close();
     }
+}
+
+fn start_scrubber(
+    config: &RaftNodeConfig,
+    log: &Arc<dyn LogEngine>,
+    shards: &Arc<Shards>,
+) -> Scrubber {
+    let shards = Arc::downgrade(shards);
+    Scrubber::start(ScrubConfig {
+        log: Arc::downgrade(log),
+        shards: Box::new(move || shards.upgrade().map_or_else(Vec::new, |shards| shards.all())),
+        schedule: config.scrub,
+        wall: Arc::clone(&config.wall),
+    })
+}
+
+/// Tells `links` how to list the other nodes, and starts the task that watches the links to them.
+fn start_link_monitor(
+    config: &RaftNodeConfig,
+    links: &Arc<Links>,
+    shards: &Arc<Shards>,
+    ticker: Ticker,
+) {
+    let node = config.node;
+    let weak_shards = Arc::downgrade(shards);
+    let configured = config.members.clone();
+    links.set_peers(Box::new(move || peers_of(node, &weak_shards, &configured)));
+
+    let weak_shards = Arc::downgrade(shards);
+    let configured = config.members.clone();
+    tercet_runtime::spawn(monitor_links(Arc::downgrade(links), ticker, move || {
+        member_addresses(&weak_shards, &configured)
+    }));
 }
 
 /// The other nodes of the cluster: those in the directory, or else those of the configuration.
@@ -641,7 +702,7 @@ fn peers_of(
 fn member_addresses(shards: &Weak<Shards>, configured: &BTreeMap<u64, String>) -> BTreeSet<String> {
     let replicas = shards.upgrade().map(|shards| shards.all()).unwrap_or_default();
     let members = replicas.iter().flat_map(|replica| replica.status().members);
-    members.map(|(_, address, _)| address).chain(configured.values().cloned()).collect()
+    members.map(|member| member.address).chain(configured.values().cloned()).collect()
 }
 
 fn open_log(
@@ -672,16 +733,19 @@ async fn announce_start(node: u64, peers: &BTreeMap<u64, String>, transport: &dy
 /// Transfers the leadership, and waits for the new leader.
 async fn transfer_and_wait(shard: &dyn ShardControl, within: Duration) {
     let transferred = async {
-        if shard.transfer_leader(None).await.is_ok() {
-            loop {
-                let status = shard.status();
-                if status.role != Role::Leader && status.leader.is_some() {
-                    return;
-                }
-                sleep(TRANSFER_POLL_INTERVAL).await;
+        if shard.transfer_leader(None).await.is_err() {
+            return;
+        }
+
+        loop {
+            let status = shard.status();
+            if status.role != Role::Leader && status.leader.is_some() {
+                return;
             }
+            sleep(TRANSFER_POLL_INTERVAL).await;
         }
     };
+
     if timeout(within, transferred).await.is_err() {
         tracing::info!("the leader transfer did not finish; an election will follow");
     }

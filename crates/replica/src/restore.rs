@@ -1,16 +1,17 @@
 //! Restores a backup into a blank node, which is one without data.
 //!
-//! All shards are first written to a staging directory and checked, as received snapshots are.
-//! After a restart that continues where it was.
-//! Then each shard is installed, and gets the members of the new cluster. If this second, short step is
-//! interrupted, the next start undoes it, and loads the installed shards again.
+//! All shards are first written to a staging directory and checked, as received snapshots are. After a
+//! restart, staging resumes where it was. Then each shard is installed, and gets the members of the new
+//! cluster. If this second, short step is interrupted, the next start undoes it, and loads the installed
+//! shards again.
 //!
 //! The shards are placed anew. No node can ask the others yet, so each plans with the zones that the
 //! backup records for their ids, and all get the same plan.
 //!
 //! All shards of a backup were exported at one instant, so the records that they send to each other
 //! through their outboxes are neither lost nor duplicated. A shard that the backup has only from an
-//! earlier instant continues as a recovered one. All are held; see [`tercet_machine::RecoveryState`].
+//! earlier instant continues as a recovered one. All stay suspended until an operator activates them; see
+//! [`tercet_machine::RecoveryState`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -81,8 +82,12 @@ pub struct ShardBackup {
     pub files: Box<dyn Fn(u64) -> FilePieces + Send + Sync>,
 }
 
-/// A shard, and the directory with its database.
-type StagedShard<'a> = (&'a ShardBackup, PathBuf);
+/// A shard whose files are written and checked.
+struct StagedShard<'a> {
+    backup: &'a ShardBackup,
+    /// The directory with its database.
+    database: PathBuf,
+}
 
 /// Where a shard is installed.
 struct RestoreTarget<'a> {
@@ -133,33 +138,47 @@ impl RaftNode {
         create_marker(dir, RESTORING)?;
         let adopted = self.metadata.cluster_guard.adopt_first_id(self.restored_id(backup_id));
         adopted.map_err(|reason| StartError::DataDir(io::Error::other(reason)))?;
-        for (shard, database) in staged {
-            let mut members = self.config.members.clone();
-            let unit = topology.unit_of(shard.shard).map(|(_, unit)| &unit.first_members);
-            members.retain(|node, _| unit.is_none_or(|members| members.contains(node)));
-            let voters =
-                unit.cloned().unwrap_or_else(|| directory_voters(&self.candidates(&topology)));
-            let target = RestoreTarget {
-                dir: shard_dir(dir, shard.shard),
-                members,
-                voters: voters.into_iter().collect(),
-                shard_count: topology.shard_count(),
-                topology: unit.is_none().then_some(&topology),
-                log: Arc::clone(&self.log),
-                budget: self.budget.clone(),
-            };
-            install(target, shard, &SnapshotData::of_dir(database)?).await?;
-            tracing::info!(shard = shard.shard.0, "restored");
+
+        for StagedShard { backup, database } in staged {
+            let target = self.restore_target(backup.shard, &topology);
+            install(target, backup, &SnapshotData::of_dir(database)?).await?;
+            tracing::info!(shard = backup.shard.0, "restored");
         }
+
         remove_dir_if_exists(&staging_dir)?;
         replace_file(&dir.join(RESTORED), &format!("{backup_id} {}", self.clock().real_time_ms()))?;
         remove_marker(dir, RESTORING).map_err(StartError::DataDir)
     }
 
+    fn restore_target<'a>(&self, shard: ShardId, topology: &'a Topology) -> RestoreTarget<'a> {
+        let mut members = self.config.members.clone();
+        let (voters, new_topology) = match topology.unit_of(shard) {
+            Some((_, unit)) => {
+                members.retain(|node, _| unit.first_members.contains(node));
+                (unit.first_members.clone(), None)
+            }
+            // The directory has all nodes as its members.
+            None => (directory_voters(&self.candidates(topology)), Some(topology)),
+        };
+
+        RestoreTarget {
+            dir: shard_dir(&self.config.data_dir, shard),
+            members,
+            voters: voters.into_iter().collect(),
+            shard_count: topology.shard_count(),
+            topology: new_topology,
+            log: Arc::clone(&self.log),
+            budget: self.budget.clone(),
+        }
+    }
+
     /// The id of the restored cluster. All its nodes must find the same without asking each other.
     fn restored_id(&self, backup_id: &str) -> ClusterId {
         let mut hash = Sha256::new_with_prefix(backup_id);
-        self.config.members.values().for_each(|address| hash.update(address));
+        for address in self.config.members.values() {
+            hash.update(address);
+        }
+
         let bytes = hash.finalize().first_chunk().copied().unwrap_or_default();
         ClusterId::first(u64::from_be_bytes(bytes))
     }
@@ -172,17 +191,11 @@ impl RaftNode {
         replicas: usize,
         staging_dir: &Path,
     ) -> Result<(Topology, Vec<StagedShard<'a>>), StartError> {
-        let find = |id: u32| {
-            let shard = shards.iter().find(|shard| shard.shard.0 == id);
-            shard.ok_or_else(|| StartError::Backup(format!("the backup lacks shard {id}")))
-        };
-        let failed =
-            |shard, error: io::Error| StartError::Restore { shard, reason: error.to_string() };
-        let directory = find(ShardId::DIRECTORY.0)?;
-        let directory =
-            (directory, stage(directory, backup_id, staging_dir, self.budget.clone()).await?);
-        let topology = read_checkpoint_topology(&directory.1);
-        let mut topology = topology.map_err(|error| failed(ShardId::DIRECTORY, error))?;
+        let directory = find_shard(shards, ShardId::DIRECTORY)?;
+        let database = stage(directory, backup_id, staging_dir, self.budget.clone()).await?;
+
+        let mut topology = read_checkpoint_topology(&database)
+            .map_err(|error| StartError::restore(ShardId::DIRECTORY, &error))?;
         topology.zones.retain(|node, _| self.config.members.contains_key(node));
         let count = u32::try_from(topology.units.len()).unwrap_or(u32::MAX);
         topology.units = place_units(&mut self.candidates(&topology), count, replicas);
@@ -192,14 +205,14 @@ impl RaftNode {
                 shard.shard.0
             )));
         }
-        let mut staged = vec![directory];
-        for id in 1..=topology.shard_count() {
-            let (shard, unit) = (find(id)?, topology.unit_of(ShardId(id)));
+
+        let mut staged = vec![StagedShard { backup: directory, database }];
+        for id in (1..=topology.shard_count()).map(ShardId) {
+            let backup = find_shard(shards, id)?;
+            let unit = topology.unit_of(id);
             if unit.is_some_and(|(_, unit)| unit.first_members.contains(&self.config.node)) {
-                staged.push((
-                    shard,
-                    stage(shard, backup_id, staging_dir, self.budget.clone()).await?,
-                ));
+                let database = stage(backup, backup_id, staging_dir, self.budget.clone()).await?;
+                staged.push(StagedShard { backup, database });
             }
         }
         Ok((topology, staged))
@@ -207,9 +220,17 @@ impl RaftNode {
 
     /// The nodes of the configuration, with their zones in `topology`.
     fn candidates(&self, topology: &Topology) -> Vec<Candidate<u64>> {
-        let zone = |node| topology.zones.get(node).cloned().unwrap_or_default();
-        self.config.members.keys().map(|node| Candidate::empty(*node, zone(node))).collect()
+        let candidates = self.config.members.keys().map(|node| {
+            let zone = topology.zones.get(node).cloned().unwrap_or_default();
+            Candidate::empty(*node, zone)
+        });
+        candidates.collect()
     }
+}
+
+fn find_shard(shards: &[ShardBackup], id: ShardId) -> Result<&ShardBackup, StartError> {
+    let shard = shards.iter().find(|shard| shard.shard == id);
+    shard.ok_or_else(|| StartError::Backup(format!("the backup lacks shard {}", id.0)))
 }
 
 /// Why a shard was not staged.
@@ -237,7 +258,7 @@ async fn stage(
     if let Err(StagingError::Database(_)) = loaded {
         StagedSnapshot::delete(&dir)?;
     }
-    loaded.map_err(|error| StartError::Restore { shard: shard.shard, reason: error.to_string() })
+    loaded.map_err(|error| StartError::restore(shard.shard, &error))
 }
 
 async fn load(shard: &ShardBackup, mut staged: StagedSnapshot) -> Result<PathBuf, StagingError> {
@@ -287,6 +308,7 @@ pub async fn open_backup_rows(
     let budget = RocksBudget::default();
     let snapshot =
         SnapshotData::of_dir(stage(shard, "", &scratch.join(STAGING), budget.clone()).await?)?;
+
     let log = SegmentLog::open_on(Volume::of(scratch), &scratch.join(LOG), Arc::default());
     let log = ShardLog::open(shard.shard, Arc::new(log.map_err(StartError::log)?))?;
     let dir = shard_dir(scratch, shard.shard);
@@ -302,22 +324,22 @@ async fn install(
     snapshot: &SnapshotData,
 ) -> Result<(), StartError> {
     let id = shard.shard;
-    let failed = |reason: &dyn std::fmt::Display| StartError::Restore {
-        shard: id,
-        reason: reason.to_string(),
-    };
-    let mut log = ShardLog::open(id, target.log).map_err(|error| failed(&error))?;
+    let mut log = ShardLog::open(id, target.log).map_err(failure_of(id))?;
     let rows = RocksRows::open(&target.dir, target.budget, log.clone(), shard.machine.dense_keys)
-        .map_err(|error| failed(&error))?;
-    let position = rows.position().map_err(|error| failed(&error))?;
+        .map_err(failure_of(id))?;
+
+    let position = rows.position().map_err(failure_of(id))?;
     if log.state().last.is_some() || log.state().vote.is_some() || position.applied.is_some() {
-        return Err(failed(&"the node already has data of this shard"));
+        return Err(StartError::restore(id, &"the node already has data of this shard"));
     }
-    rows.install(snapshot).map_err(|error| failed(&error))?;
-    let index = rows.position().map_err(|error| failed(&error))?.applied.map_or(0, |id| id.index);
+
+    rows.install(snapshot).map_err(failure_of(id))?;
+    let index = rows.position().map_err(failure_of(id))?.applied.map_or(0, |id| id.index);
+    // The new cluster begins its terms anew.
     let last_applied: LogId = RaftLogId::new(LeaderId { term: 0, node_id: 0 }, index);
+
     let mut changes = Rows::default();
-    let mut recovery = RecoveryState::load(&rows).map_err(|error| failed(&error))?;
+    let mut recovery = RecoveryState::load(&rows).map_err(failure_of(id))?;
     let resumption = Resumption {
         is_restore: true,
         is_behind: shard.is_behind,
@@ -329,28 +351,24 @@ async fn install(
     if let Some(topology) = target.topology {
         topology.put(&mut changes);
     }
+
+    // The members that are not voters are learners.
+    let nodes: BTreeMap<u64, BasicNode> =
+        target.members.into_iter().map(|(node, addr)| (node, BasicNode { addr })).collect();
+    let membership = Membership::new(vec![target.voters], nodes).map_err(failure_of(id))?;
     let position = Position {
         applied: Some(last_applied),
-        membership: membership_of(&target.members, target.voters, last_applied, &failed)?,
+        membership: StoredMembership::new(Some(last_applied), membership),
     };
-    rows.commit(Some(changes), &[], &position).map_err(|error| failed(&error))?;
+    rows.commit(Some(changes), &[], &position).map_err(failure_of(id))?;
+
     // The row store has no write-ahead log, so a checkpoint must precede the purge.
-    rows.checkpoint().map_err(|error| failed(&error))?;
+    rows.checkpoint().map_err(failure_of(id))?;
     log.purge(last_applied).await?;
     Ok(())
 }
 
-/// A membership in which the `members` that are not `voters` are learners.
-fn membership_of(
-    members: &BTreeMap<u64, String>,
-    voters: BTreeSet<u64>,
-    log_id: LogId,
-    failed: &dyn Fn(&dyn std::fmt::Display) -> StartError,
-) -> Result<StoredMembership, StartError> {
-    let nodes: BTreeMap<u64, BasicNode> = members
-        .iter()
-        .map(|(node, address)| (*node, BasicNode { addr: address.clone() }))
-        .collect();
-    let membership = Membership::new(vec![voters], nodes).map_err(|error| failed(&error))?;
-    Ok(StoredMembership::new(Some(log_id), membership))
+/// Converts any error into the failure to restore `shard`.
+fn failure_of<E: std::fmt::Display>(shard: ShardId) -> impl Fn(E) -> StartError {
+    move |error| StartError::restore(shard, &error)
 }

@@ -4,10 +4,9 @@
 //! Otherwise damage to a message would be found only when the message is read. That may be a month
 //! later, when its other two copies may be lost too.
 //!
-//! One pass reads the segments of the log, and then the files of each shard's row
-//! store. If a log entry is damaged, the damaged bodies in it are fetched from other replicas, and
-//! the log is purged up to that entry. If a file of the row store is damaged, the replica gets a
-//! snapshot from another one.
+//! One pass reads the segments of the log, and then the files of each shard's row store. If a log entry
+//! is damaged, the damaged bodies in it are fetched from other replicas, and the log is purged up to that
+//! entry. If a file of the row store is damaged, the replica gets a snapshot from another one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -81,7 +80,8 @@ pub(crate) struct Scrubber {
 
 impl Scrubber {
     pub(crate) fn start(config: ScrubConfig) -> Self {
-        let (stats, stop) = (Arc::<Mutex<ScrubStats>>::default(), watch::Sender::new(false));
+        let stats = Arc::<Mutex<ScrubStats>>::default();
+        let stop = watch::Sender::new(false);
         let task = ScrubTask { config, stats: Arc::clone(&stats), stop: stop.subscribe() };
         Self { stats, stop, task: Mutex::new(Some(tercet_runtime::spawn(task.run()))) }
     }
@@ -118,10 +118,12 @@ impl ScrubTask {
             if self.pause(pause).await.is_err() {
                 return;
             }
+
             let began = Instant::now();
             if self.run_pass().await.is_err() {
                 return;
             }
+
             self.stats.lock().passed_ms = (self.config.wall)();
             pause = self.config.schedule.every.saturating_sub(began.elapsed());
         }
@@ -149,9 +151,11 @@ impl ScrubTask {
             if !step.damaged.is_empty() {
                 self.report_damage(step.damaged).await?;
             }
+
             next_start = step.next;
             self.count_and_throttle(step.bytes).await?;
         }
+
         for shard in (self.config.shards)() {
             let id = shard.status().shard.0;
             if let Err(error) = self.scrub_rows(shard).await? {
@@ -190,6 +194,7 @@ impl ScrubTask {
         for (shard, entry) in damaged {
             by_shard.entry(shard).or_default().insert(entry);
         }
+
         for shard in (self.config.shards)() {
             let id = shard.status().shard;
             let Some(entries) = by_shard.remove(&id) else { continue };

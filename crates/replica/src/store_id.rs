@@ -151,6 +151,7 @@ impl StoreIds {
                 (own, PeerStores::new())
             }
         };
+
         let state = Mutex::new(StoreIdState { own: Some(own), peers, ..StoreIdState::default() });
         Ok(Self { state, remembered: watch::Sender::new(None), path: Mutex::new(Some(path)) })
     }
@@ -170,6 +171,7 @@ impl StoreIds {
         to: Option<StoreIdentity>,
     ) -> bool {
         let Some(from) = from else { return self.state.lock().replaced.is_none() };
+
         let matches = self.check_and_remember(from, to, IdentitySource::Request);
         if matches && to == self.state.lock().own {
             self.remembered.send_if_modified(|last| std::mem::replace(last, to) != to);
@@ -195,6 +197,7 @@ impl StoreIds {
         let matches = state.check_and_remember(from, to, source);
         let has_changed = state.peers.get(&from.node).copied() != before;
         drop(state);
+
         if has_changed && let Err(error) = run_in_place(|| self.write(0)) {
             // The next change writes the whole file again.
             tracing::warn!(%error, "cannot store the store ids of peers");
@@ -219,7 +222,10 @@ impl StoreIds {
 
     /// Fails if a peer has shown that this directory was replaced.
     pub(crate) fn check(&self) -> Result<(), StartError> {
-        self.state.lock().error().map_or(Ok(()), Err)
+        match self.state.lock().error() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// From now on a replaced directory is reported to `failed`.
@@ -249,9 +255,11 @@ impl StoreIds {
         let path = self.path.lock();
         let state = self.state.lock();
         let (Some(path), Some(own)) = (path.as_ref(), state.own) else { return Ok(()) };
+
         let own = StoreIdentity { starts: own.starts + added_starts, ..own };
         let text = format_file(own, &state.peers);
         drop(state);
+
         replace_file(path, &text)?;
         self.state.lock().own = Some(own);
         Ok(())
@@ -275,11 +283,13 @@ impl StoreIdState {
         // Another node may have had this address before.
         let to = to.filter(|to| to.node == own.node);
         let own_id_matches = to.is_some_and(|to| to.store_id == own.store_id);
+
         let is_given_up = to == Some(StoreIdentity::given_up(own.node));
         if is_given_up && (is_response || peer_id_matches) {
             self.set_replaced(from.node, Mismatch::GivenUp);
             return false;
         }
+
         if stored.is_some_and(|stored| !stored.can_become(from)) {
             // The peer's directory was replaced. If it is an older copy, no warning is needed: the
             // peer sees the higher counter in this node's next message, and stops by itself.
@@ -288,6 +298,7 @@ impl StoreIdState {
             }
             return false;
         }
+
         if to.is_some_and(|to| !to.can_become(own)) {
             if own_id_matches {
                 self.set_replaced(from.node, Mismatch::OlderCopy);
@@ -298,6 +309,7 @@ impl StoreIdState {
             }
             return false;
         }
+
         // An unknown caller is not remembered: it would lock out the real node with that id.
         let is_peer = is_response || own_id_matches || peer_id_matches;
         if is_peer && (stored.is_some() || self.peers.len() < MAX_STORE_IDS) {

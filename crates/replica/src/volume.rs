@@ -108,7 +108,7 @@ impl VolumeSpace {
         self.free_bytes < self.reserve_bytes
     }
 
-    /// Whether dead data must be given back now, even at the cost of extra work.
+    /// Whether the space of dead data must be freed now, even at the cost of extra work.
     pub(crate) fn is_short(&self) -> bool {
         self.free_bytes < self.wanted_free_bytes()
     }
@@ -125,8 +125,8 @@ impl VolumeSpace {
         self.free_bytes.saturating_sub(reserve / 2)
     }
 
-    /// As [`Self::snapshot_room`], once so many bytes of rows and of the log are given back. The log keeps its
-    /// newest entries, and whole segments.
+    /// As [`Self::snapshot_room`], once these bytes of rows and of the log are freed. The log keeps its newest
+    /// entries, and whole segments.
     pub(crate) fn snapshot_room_without(&self, rows_bytes: u64, log_bytes: u64) -> u64 {
         let tail = CATCH_UP_BYTES.max(self.segment_bytes())
             + MAX_SPARE_SEGMENTS as u64 * self.segment_bytes();
@@ -157,18 +157,23 @@ impl VolumeSpace {
         let usual = (KEPT_SEGMENTS * segment).max(2 * live_bytes);
         // Relocating live bodies frees nothing, and healthy followers need the newest entries.
         let least = live_bytes + CATCH_UP_BYTES.max(segment);
+
+        // The size up to which the log can grow before the space is short.
         let room =
             self.free_bytes.saturating_add(log_bytes).saturating_sub(self.wanted_free_bytes());
-        let within_room = |wanted: u64| wanted.min(room).max(least + slack);
+        let room_without_slack = room.saturating_sub(slack);
+        let usual_with_slack = usual + slack.max(usual / LOG_SLACK_DIVISOR);
         let fits_at_once = live_bytes <= self.copy_room();
+
         LogSizes {
-            kept: usual.min(room.saturating_sub(slack)).max(least),
-            relocate_above: within_room(usual + slack.max(usual / LOG_SLACK_DIVISOR)),
+            kept: usual.min(room_without_slack).max(least),
+            relocate_above: usual_with_slack.min(room).max(least + slack),
             // Without room it equals `kept`: a slow member cannot keep what a relocation has freed.
-            limit: (usual * MAX_LOG_RETENTION_FACTOR).min(room.saturating_sub(slack)).max(least),
-            min_unrelocated: match fits_at_once {
-                true => 0,
-                false => log_bytes.saturating_sub(self.copy_room()),
+            limit: (usual * MAX_LOG_RETENTION_FACTOR).min(room_without_slack).max(least),
+            min_unrelocated: if fits_at_once {
+                0
+            } else {
+                log_bytes.saturating_sub(self.copy_room())
             },
         }
     }

@@ -18,7 +18,8 @@ pub async fn run_blocking<T: Send + 'static>(
     spawn_blocking(work).await
 }
 
-/// Starts `work` on a thread for blocking work, and does not wait for it. Without such threads it runs at once.
+/// Starts `work` on a thread for blocking work, and does not wait for it. Outside a multi-threaded
+/// runtime, it runs inline.
 pub fn run_in_background(work: impl FnOnce() + Send + 'static) {
     match Handle::try_current() {
         Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => {
@@ -43,7 +44,7 @@ pub const fn is_simulated() -> bool {
     false
 }
 
-/// As [`run_blocking`], for `work` that waits for async tasks unless [`is_simulated`].
+/// As [`run_blocking`], but `work` may wait for async tasks, except in a simulation ([`is_simulated`]).
 pub async fn run_on_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {

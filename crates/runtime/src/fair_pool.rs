@@ -1,6 +1,6 @@
 //! Threads for computations that clients cause, such as filters and signatures.
 //!
-//! They are apart from tokio's threads for blocking work, which storage needs. Each party is charged
+//! They are separate from tokio's threads for blocking work, which storage needs. Each party is charged
 //! for the time that its jobs take, and the party with the least charge is next. Source: start-time
 //! fair queuing (Goyal, Vin and Cheng, 1996).
 
@@ -67,10 +67,11 @@ impl FairPool {
         party: &str,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        // As in `run_blocking`.
+        // In a simulation the work runs inline, as in `run_blocking`.
         if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
             return Some(work());
         }
+
         let (sender, result) = oneshot::channel();
         self.push(
             party,
@@ -83,7 +84,7 @@ impl FairPool {
         result.await.ok()
     }
 
-    /// The jobs of a party that have not begun, with those whose futures were dropped.
+    /// The number of a party's jobs that have not begun, including those whose futures were dropped.
     #[must_use]
     pub fn waiting(&self, party: &str) -> usize {
         self.shared.jobs.lock().parties.get(party).map_or(0, |party| party.waiting.len())
@@ -97,6 +98,7 @@ impl FairPool {
                 builder.spawn(move || shared.work()).expect("a thread can be started");
             }
         });
+
         self.shared.jobs.lock().add(party, job);
         self.shared.has_work.notify_one();
     }
@@ -117,6 +119,7 @@ impl Shared {
                 self.has_work.wait(&mut jobs);
                 continue;
             };
+
             let began = Instant::now();
             // The panic hook has reported a panic, and the caller gets `None`.
             let _ = MutexGuard::unlocked(&mut jobs, || catch_unwind(AssertUnwindSafe(job)));
@@ -149,8 +152,14 @@ impl Jobs {
             party.running -= 1;
             party.charge += took;
         });
+
+        // Forget idle parties once their charge no longer matters: the others have caught up with it, or
+        // nobody has a job.
         let is_contended = self.idle.len() < self.parties.len();
-        while self.idle.first().is_some_and(|(it, _)| !is_contended || *it <= self.virtual_time)
+        while self
+            .idle
+            .first()
+            .is_some_and(|(charge, _)| !is_contended || *charge <= self.virtual_time)
             && let Some((_, name)) = self.idle.pop_first()
         {
             self.parties.remove(&name);
@@ -163,7 +172,9 @@ impl Jobs {
         let mut key = (party.charge, name.to_owned());
         self.runnable.remove(&key);
         self.idle.remove(&key);
+
         let result = change(party);
+
         key.0 = party.charge;
         if party.waiting.is_empty() && party.running == 0 {
             self.idle.insert(key);

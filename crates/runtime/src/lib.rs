@@ -1,6 +1,6 @@
 //! Tasks and sockets: the parts of tokio that a simulation replaces.
 //!
-//! A server starts its tasks and opens its sockets here. In a release each function is tokio's own.
+//! A server starts its tasks and opens its sockets here. In production each function is tokio's own.
 //! With the feature `simulation`, code that runs in a simulated process gets simulated ones.
 
 // rustdoc does not get the flags of .cargo/config.toml.

@@ -30,6 +30,7 @@ impl TcpListener {
         if let Some(process) = Process::current() {
             return Ok(Self(ListenerKind::Simulated(SimulatedListener::bind(&process, address)?)));
         }
+
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;

@@ -4,7 +4,7 @@
 //! window of a minute: the first of a kind is a line at once, and its repeats are one more line at
 //! the end of the window. Failures of many kinds are logged with the outcome `suppressed`.
 //!
-//! Invariant: a line holds no secret, no URL that may contain one, and nothing of a message.
+//! Invariant: a line contains no secret, no URL that may contain one, and nothing of a message.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher as _};
@@ -18,14 +18,14 @@ use parking_lot::Mutex;
 pub(crate) const TARGET: &str = "audit";
 /// The texts of failures and of repeats are shortened to this length.
 pub(crate) const MAX_TEXT_BYTES: usize = 1_024;
-/// That for the details of a change or a read. It is above all that a valid request has.
+/// The details of a change or a read are shortened to this length. No valid request reaches it.
 const MAX_DETAILS_BYTES: usize = 1024 * 1024;
 const WINDOW: Duration = Duration::from_secs(60);
-/// Kinds of failures in one window: of one caller or address, and of all authenticated callers or
-/// all others.
+/// The maximum numbers of distinct failures in one window. The first is for one caller or address. The
+/// second applies once to all authenticated callers, and once to all others.
 const MAX_FAILURES_PER_SOURCE: usize = 100;
 const MAX_FAILURES: usize = 2_000;
-/// Kinds of reads that a window remembers. Further ones are logged each time.
+/// Distinct reads that a window remembers. Further ones are logged each time.
 const MAX_READS: usize = 10_000;
 
 static CURRENT: Mutex<Option<Window>> = Mutex::new(None);
@@ -36,7 +36,8 @@ pub fn failed_authentications() -> u64 {
     FAILED_AUTHENTICATIONS.load(Ordering::Relaxed)
 }
 
-/// Says so if it cuts anything. The hash keeps different texts different.
+/// Cuts a text to `max_bytes`, and appends a note if it does. The note has a hash of the rest, so that
+/// different texts stay different.
 pub(crate) fn shorten(text: &mut String, max_bytes: usize) {
     if text.len() <= max_bytes {
         return;
@@ -97,21 +98,25 @@ impl AuditEvent {
         }
         let has_happened = matches!(kind, AuditKind::Change | AuditKind::Read);
         shorten(&mut self.details, if has_happened { MAX_DETAILS_BYTES } else { MAX_TEXT_BYTES });
+
         if kind == AuditKind::Unauthenticated {
             FAILED_AUTHENTICATIONS.fetch_add(1, Ordering::Relaxed);
         }
 
-        let new = match (kind, tokio::runtime::Handle::try_current()) {
-            (AuditKind::Change, _) | (_, Err(_)) => Some(self),
-            (_, Ok(runtime)) => {
-                let start_window = || {
-                    runtime.spawn(end_window());
-                    Window::default()
-                };
-                CURRENT.lock().get_or_insert_with(start_window).add(self, kind)
-            }
-        };
-        if let Some(event) = new {
+        // Changes are always logged. Without a runtime there is no timer to end a window.
+        if kind == AuditKind::Change {
+            return self.write(None);
+        }
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return self.write(None) };
+
+        let to_log = CURRENT
+            .lock()
+            .get_or_insert_with(|| {
+                runtime.spawn(end_window());
+                Window::default()
+            })
+            .add(self, kind);
+        if let Some(event) = to_log {
             event.write(None);
         }
     }
@@ -125,14 +130,19 @@ impl AuditEvent {
 
     fn write(&self, repeats: Option<u64>) {
         let Self { caller, address, operation, subject, details, outcome, error } = self;
-        let details = Some(details.as_str()).filter(|it| !it.is_empty());
+        let address = address.map(tracing::field::display);
+        let details = if details.is_empty() { None } else { Some(details.as_str()) };
+
         // Written as quoted strings: a caller may choose a name with line breaks.
-        let (caller, subject, error) = (caller.as_str(), subject.as_str(), error.as_deref());
-        let (operation, address) = (operation.as_str(), address.map(tracing::field::display));
+        let caller = caller.as_str();
+        let operation = operation.as_str();
+        let subject = subject.as_str();
+        let error = error.as_deref();
         tracing::info!(target: TARGET, caller, address, operation, subject, outcome, error, repeats, details);
     }
 }
 
+/// Waits for the end of the window, and logs the number of repeats of each event.
 async fn end_window() {
     tokio::time::sleep(WINDOW).await;
     let window = CURRENT.lock().take().unwrap_or_default();
@@ -144,35 +154,47 @@ async fn end_window() {
 impl Window {
     /// Returns the event that is to be logged now, if any.
     fn add(&mut self, mut event: AuditEvent, kind: AuditKind) -> Option<AuditEvent> {
-        if !self.repeats.contains_key(&event.summary()) {
+        let is_new = !self.repeats.contains_key(&event.summary());
+        if is_new && kind == AuditKind::Read {
             let count = self.by_kind.entry(kind).or_default();
-            let suppressed = AuditEvent { outcome: "suppressed", ..AuditEvent::default() };
-            if kind == AuditKind::Read {
-                if *count >= MAX_READS {
-                    return Some(event);
-                }
-                *count += 1;
-            } else if *count >= MAX_FAILURES {
-                event = suppressed;
-            } else {
-                let (caller, address) = match kind {
-                    AuditKind::Unauthenticated => (String::new(), event.address),
-                    _ => (event.caller.clone(), None),
-                };
-                let source_count = self.by_source.entry((caller.clone(), address)).or_default();
-                if *source_count >= MAX_FAILURES_PER_SOURCE {
-                    event = AuditEvent { caller, address, ..suppressed };
-                } else {
-                    (*source_count, *count) = (*source_count + 1, *count + 1);
-                }
+            if *count >= MAX_READS {
+                return Some(event);
             }
+            *count += 1;
+        } else if is_new {
+            event = self.count_failure(event, kind);
         }
+
         if let Some(repeats) = self.repeats.get_mut(&event.summary()) {
             *repeats += 1;
             return None;
         }
         self.repeats.insert(event.summary(), 0);
         Some(event)
+    }
+
+    /// Counts a failure that is new in this window. Beyond a limit, it is replaced by an event with the
+    /// outcome `suppressed`, so that further failures count as repeats of that.
+    fn count_failure(&mut self, event: AuditEvent, kind: AuditKind) -> AuditEvent {
+        let suppressed = AuditEvent { outcome: "suppressed", ..AuditEvent::default() };
+        let count = self.by_kind.entry(kind).or_default();
+        if *count >= MAX_FAILURES {
+            return suppressed;
+        }
+
+        // An unauthenticated caller can claim any name, so it is counted by its address.
+        let (caller, address) = match kind {
+            AuditKind::Unauthenticated => (String::new(), event.address),
+            _ => (event.caller.clone(), None),
+        };
+        let source_count = self.by_source.entry((caller.clone(), address)).or_default();
+        if *source_count >= MAX_FAILURES_PER_SOURCE {
+            return AuditEvent { caller, address, ..suppressed };
+        }
+
+        *source_count += 1;
+        *count += 1;
+        event
     }
 }
 

@@ -59,14 +59,14 @@ impl AuditFields {
         ids
     }
 
-    /// The modules of a generated type follow its package.
+    /// Finds the descriptor by the name of the Rust type, whose modules follow its protobuf package.
     fn decode(&self, rust_type: &str, bytes: &[u8]) -> Option<DynamicMessage> {
         let name = rust_type.replacen("_proto::", ".", 1).replace("::", ".");
         DynamicMessage::decode(self.0.get_message_by_name(&name)?, bytes).ok()
     }
 }
 
-/// The scheme and the host of a URL. Its other parts often hold a token.
+/// The scheme and the host of a URL. Its other parts often contain a token.
 #[must_use]
 pub fn origin_of(url: &str) -> String {
     let scheme = if url.starts_with("https:") { "https" } else { "http" };
@@ -105,7 +105,9 @@ fn describe(field: &FieldDescriptor, value: &Value) -> String {
     match value {
         Value::Message(message) => {
             let mut parts = Vec::new();
-            message.fields().for_each(|(field, value)| add_field(&field, value, &mut parts));
+            for (field, value) in message.fields() {
+                add_field(&field, value, &mut parts);
+            }
             format!("{{{}}}", parts.join(" "))
         }
         Value::Map(entries) => {
@@ -123,15 +125,18 @@ fn describe(field: &FieldDescriptor, value: &Value) -> String {
         Value::String(text) => quoted(text),
         Value::Bytes(id) if id.len() == ID_BYTES => const_hex::encode(id),
         Value::EnumNumber(number) => {
-            let known = field.kind().as_enum().and_then(|it| it.get_value(*number));
-            known.map_or_else(|| number.to_string(), |value| value.name().to_owned())
+            let known = field.kind().as_enum().and_then(|values| values.get_value(*number));
+            match known {
+                Some(value) => value.name().to_owned(),
+                None => number.to_string(),
+            }
         }
         Value::Bytes(_) | Value::List(_) => "(hidden)".to_owned(),
         number => number.to_string(),
     }
 }
 
-/// A text must not pass for further fields.
+/// Quotes a text unless it is a single word, so that it cannot be mistaken for further fields.
 fn quoted(text: &str) -> String {
     let is_word =
         text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/*@".contains(&byte));

@@ -79,6 +79,7 @@ pub(crate) fn tracer_provider(
         .with_timeout(EXPORT_TIMEOUT)
         .with_retry_policy(RetryPolicy::disabled())
         .build()?;
+
     let counters = COUNTERS.get_or_init(SpanCounters::default);
     let config = BatchConfigBuilder::default()
         .with_max_queue_size(MAX_PENDING_SPANS.into())
@@ -86,6 +87,7 @@ pub(crate) fn tracer_provider(
     let batch_processor = BatchSpanProcessor::builder(CountingExporter { otlp, counters })
         .with_batch_config(config.build())
         .build();
+
     let resource = Resource::builder().with_service_name(service).with_attributes([
         KeyValue::new("service.namespace", "tercet"),
         KeyValue::new("service.instance.id", node.to_string()),
@@ -116,6 +118,7 @@ impl SpanProcessor for CountingProcessor {
             self.counters.dropped.fetch_add(1, Ordering::Relaxed);
             return;
         }
+
         if span.name.len() > MAX_NAME_BYTES {
             let end = span.name.floor_char_boundary(MAX_NAME_BYTES);
             span.name = span.name[..end].to_owned().into();
@@ -146,6 +149,7 @@ impl SpanExporter for CountingExporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let span_count = batch.len() as u64;
         let result = self.otlp.export(batch).await;
+
         let counter = match &result {
             Ok(()) => &self.counters.exported,
             Err(error) => {

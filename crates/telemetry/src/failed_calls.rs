@@ -62,13 +62,13 @@ impl CallId {
 
 /// A call that has failed.
 pub struct FailedCall<'a> {
-    /// What the client can quote.
+    /// The request id that the client has received.
     pub id: CallId,
     /// Such as "Send".
     pub operation: &'a str,
     /// The queue or topic, if it is known.
     pub queue: Option<&'a str>,
-    /// It must hold no secret, and nothing of a message.
+    /// Why it has failed. It must contain no secret, and nothing of a message.
     pub cause: &'a dyn fmt::Display,
     /// Whether the server is to blame. A refusal or a throttled call is no fault.
     pub is_fault: bool,
@@ -77,8 +77,10 @@ pub struct FailedCall<'a> {
 impl FailedCall<'_> {
     /// Counts the call, and logs it unless many others have just failed.
     pub fn log(&self) {
-        // Both the service and its protocol report a failure, with no wait in between. The first knows more.
-        if LAST_CALL.replace(Some(self.id)) == Some(self.id) && self.queue.is_none() {
+        // The service and then its protocol both report a failure, on the same thread and with no await in
+        // between. The second report is skipped, because it lacks the queue.
+        let is_same_call = LAST_CALL.replace(Some(self.id)) == Some(self.id);
+        if is_same_call && self.queue.is_none() {
             return;
         }
         if self.is_fault {
@@ -92,7 +94,7 @@ impl FailedCall<'_> {
         let operation = bounded(&self.operation);
         let queue = self.queue.map(|queue| bounded(&queue));
         let cause = bounded(self.cause);
-        let skipped = Some(skipped).filter(|count| *count > 0);
+        let skipped = if skipped > 0 { Some(skipped) } else { None };
         if self.is_fault {
             tracing::warn!(request_id, operation, queue, cause, skipped, "a call has failed");
         } else {
@@ -107,6 +109,7 @@ fn bounded(value: &dyn fmt::Display) -> String {
     text
 }
 
+/// Limits the lines of the log to [`MAX_LINES_PER_WINDOW`].
 struct LineBudget {
     window_began: Option<Instant>,
     lines: u64,

@@ -14,13 +14,16 @@ static IS_CONNECTED: LazyLock<bool> = LazyLock::new(|| {
 
 fn identity_of_stderr() -> Option<String> {
     let file = File::from(std::io::stderr().as_fd().try_clone_to_owned().ok()?);
-    file.metadata().ok().map(|it| format!("{}:{}", it.dev(), it.ino()))
+    let metadata = file.metadata().ok()?;
+    Some(format!("{}:{}", metadata.dev(), metadata.ino()))
 }
 
 /// What a line begins with. It is empty unless journald reads the log.
 pub(crate) fn prefix(level: Level) -> &'static str {
+    if !*IS_CONNECTED {
+        return "";
+    }
     match level {
-        _ if !*IS_CONNECTED => "",
         Level::ERROR => "<3>",
         Level::WARN => "<4>",
         Level::INFO => "<6>",

@@ -23,6 +23,6 @@ pub use audit::{AuditEvent, AuditKind, failed_authentications};
 pub use audit_fields::{AuditFields, origin_of};
 pub use exporter::{SCOPE, SpanCounts, is_tracing, span_counts};
 pub use failed_calls::{CallId, FailedCall, REQUEST_ID_HEADER, failed_calls};
-pub use metrics_access::MetricsAccess;
+pub use metrics_access::{MetricsAccess, MetricsDenied, ShortMetricsToken};
 pub use metrics_page::{CONTENT_TYPE, Labels, MetricsPage, seconds};
 pub use subscriber::{LogFormat, TelemetryArgs, TelemetryError, start_log, start_quiet_log};

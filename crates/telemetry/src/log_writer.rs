@@ -7,7 +7,7 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
@@ -51,6 +51,7 @@ fn write_lines(lines: &Receiver<Line>, backlog: &Backlog, mut output: impl Write
             // There is no other place to report an error.
             let _ = output.write_all(&line.text);
         }
+
         let count = backlog.dropped_lines.swap(0, Ordering::Relaxed);
         if count > 0 {
             // This thread must not wait for its own line.
@@ -66,10 +67,11 @@ impl Write for &LogWriter {
         let (sender, written) = sync_channel(0);
         if self.lines.try_send(Line { text: text.to_vec(), _written: sender }).is_err() {
             self.backlog.dropped_lines.fetch_add(1, Ordering::Relaxed);
-        } else if !self.backlog.is_behind.load(Ordering::Relaxed)
-            && written.recv_timeout(WRITE_TIMEOUT)
-                == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
-        {
+            return Ok(text.len());
+        }
+
+        let should_wait = !self.backlog.is_behind.load(Ordering::Relaxed);
+        if should_wait && written.recv_timeout(WRITE_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             self.backlog.is_behind.store(true, Ordering::Relaxed);
         }
         Ok(text.len())

@@ -10,6 +10,25 @@ use subtle::ConstantTimeEq as _;
 const TOKEN_VARIABLE: &str = "TERCET_METRICS_TOKEN";
 const MIN_TOKEN_BYTES: usize = 32;
 
+/// The token in `TERCET_METRICS_TOKEN` is too short.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{TOKEN_VARIABLE} needs at least {MIN_TOKEN_BYTES} bytes; create a token with: openssl rand \
+     -hex 32"
+)]
+pub struct ShortMetricsToken;
+
+/// Why a request may not read the metrics. The text is the body of the 401 response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MetricsDenied {
+    /// The token is missing or wrong.
+    #[error("send the metrics token as: Authorization: Bearer TOKEN\n")]
+    WrongToken,
+    /// The node has no token.
+    #[error("metrics are disabled; start the node with TERCET_METRICS_TOKEN\n")]
+    Disabled,
+}
+
 /// Decides which requests may read the metrics.
 #[derive(Clone)]
 pub struct MetricsAccess {
@@ -26,35 +45,31 @@ impl fmt::Debug for MetricsAccess {
 
 impl MetricsAccess {
     /// Reads the token from `TERCET_METRICS_TOKEN`. Without a token the metrics are disabled,
-    /// except in a local cluster, where every caller has all permissions anyway. Fails, with a
-    /// message for the operator, if the token is too short.
-    pub fn from_env(is_local_cluster: bool) -> Result<Self, String> {
+    /// except in a local cluster, where every caller has all permissions anyway.
+    pub fn from_env(is_local_cluster: bool) -> Result<Self, ShortMetricsToken> {
         Self::new(&std::env::var(TOKEN_VARIABLE).unwrap_or_default(), is_local_cluster)
     }
 
-    fn new(token: &str, is_local_cluster: bool) -> Result<Self, String> {
-        let token = Some(token.trim().to_owned()).filter(|token| !token.is_empty());
-        if token.as_ref().is_some_and(|token| token.len() < MIN_TOKEN_BYTES) {
-            return Err(format!(
-                "{TOKEN_VARIABLE} needs at least {MIN_TOKEN_BYTES} bytes; create a token with: \
-                 openssl rand -hex 32"
-            ));
+    fn new(token: &str, is_local_cluster: bool) -> Result<Self, ShortMetricsToken> {
+        let token = token.trim();
+        if token.is_empty() {
+            return Ok(Self { token: None, is_local_cluster });
         }
-        Ok(Self { token, is_local_cluster })
+        if token.len() < MIN_TOKEN_BYTES {
+            return Err(ShortMetricsToken);
+        }
+        Ok(Self { token: Some(token.to_owned()), is_local_cluster })
     }
 
-    /// Checks the `Authorization` header of a request. On failure, returns the body for the 401
-    /// response.
-    pub fn check(&self, authorization: Option<&str>) -> Result<(), &'static str> {
-        let bearer = authorization.and_then(|header| header.strip_prefix("Bearer "));
-        let matches_bearer = |token: &str| {
-            bearer.is_some_and(|bearer| bearer.as_bytes().ct_eq(token.as_bytes()).into())
+    /// Checks the `Authorization` header of a request.
+    pub fn check(&self, authorization: Option<&str>) -> Result<(), MetricsDenied> {
+        let Some(token) = &self.token else {
+            return if self.is_local_cluster { Ok(()) } else { Err(MetricsDenied::Disabled) };
         };
-        match &self.token {
-            Some(token) if matches_bearer(token) => Ok(()),
-            Some(_) => Err("send the metrics token as: Authorization: Bearer TOKEN\n"),
-            None if self.is_local_cluster => Ok(()),
-            None => Err("metrics are disabled; start the node with TERCET_METRICS_TOKEN\n"),
+
+        match authorization.and_then(|header| header.strip_prefix("Bearer ")) {
+            Some(bearer) if bearer.as_bytes().ct_eq(token.as_bytes()).into() => Ok(()),
+            _ => Err(MetricsDenied::WrongToken),
         }
     }
 }

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use opentelemetry::trace::TracerProvider as _;
+use opentelemetry_otlp::ExporterBuildError;
 use tercet_proto::traces::TARGET;
 use tracing::field::Field;
 use tracing::level_filters::LevelFilter;
@@ -66,7 +67,7 @@ pub enum TelemetryError {
         /// The collector.
         endpoint: String,
         /// The error of the exporter.
-        reason: String,
+        reason: ExporterBuildError,
     },
     /// The audit log cannot be opened.
     #[error("cannot write the audit log {}: {error}", file.display())]
@@ -78,6 +79,17 @@ pub enum TelemetryError {
     },
 }
 
+/// Why the value of a flag is invalid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+enum FlagError {
+    #[error("a user and a password are not supported")]
+    Credentials,
+    #[error("expected http://HOST:PORT; TLS is not supported, so run the collector nearby")]
+    NotHttp,
+    #[error("expected a number from 0 to 1")]
+    NotShare,
+}
+
 type BoxedLayer = Box<dyn Layer<Registry> + Send + Sync>;
 
 impl TelemetryArgs {
@@ -86,14 +98,14 @@ impl TelemetryArgs {
     ///
     /// The log is started even if the result is an error.
     pub fn start(&self, service: &'static str, node: u64) -> Result<(), TelemetryError> {
-        let traces = self.otlp.as_deref().map(|otlp| self.trace_layer(otlp, service, node));
-        let layers = traces.into_iter().chain(self.audit_log.as_deref().map(audit_layer));
-        let mut layers: Vec<_> =
-            layers.collect::<Result<_, _>>().inspect_err(|_| start_log(self.log))?;
+        let mut layers =
+            self.optional_layers(service, node).inspect_err(|_| start_log(self.log))?;
         if layers.is_empty() {
             start_log(self.log);
             return Ok(());
         }
+
+        // With a file of its own, the audit log stays out of the ordinary log.
         let has_audit_file = self.audit_log.is_some();
         let is_logged = filter_fn(move |event| !has_audit_file || event.target() != audit::TARGET);
         let log = log_layer(self.log, LogWriter::start(std::io::stderr()));
@@ -102,19 +114,31 @@ impl TelemetryArgs {
         Ok(())
     }
 
+    /// The layers for `--otlp` and `--audit-log`.
+    fn optional_layers(
+        &self,
+        service: &'static str,
+        node: u64,
+    ) -> Result<Vec<BoxedLayer>, TelemetryError> {
+        let mut layers = Vec::new();
+        if let Some(endpoint) = &self.otlp {
+            layers.push(self.trace_layer(endpoint, service, node)?);
+        }
+        if let Some(path) = &self.audit_log {
+            layers.push(audit_layer(path)?);
+        }
+        Ok(layers)
+    }
+
     fn trace_layer(
         &self,
         endpoint: &str,
         service: &'static str,
         node: u64,
     ) -> Result<BoxedLayer, TelemetryError> {
-        let provider =
-            tracer_provider(endpoint, self.otlp_share, service, node).map_err(|error| {
-                TelemetryError::Exporter {
-                    endpoint: endpoint.to_owned(),
-                    reason: error.to_string(),
-                }
-            })?;
+        let provider = tracer_provider(endpoint, self.otlp_share, service, node)
+            .map_err(|reason| TelemetryError::Exporter { endpoint: endpoint.to_owned(), reason })?;
+
         // Events and the spans of libraries are not exported: their fields may contain user data.
         let own_spans = filter_fn(|metadata| metadata.is_span() && metadata.target() == TARGET);
         let traces = tracing_opentelemetry::layer()
@@ -132,6 +156,7 @@ impl TelemetryArgs {
 fn audit_layer(path: &Path) -> Result<BoxedLayer, TelemetryError> {
     let file = AuditFile(path.to_owned());
     file.open().map_err(|error| TelemetryError::AuditLog { file: path.to_owned(), error })?;
+
     let layer = tracing_subscriber::fmt::layer().with_writer(LogWriter::start(file));
     let layer = layer.json().flatten_event(true).with_level(false).with_target(false);
     Ok(layer.with_filter(Targets::new().with_target(audit::TARGET, Level::INFO)).boxed())
@@ -147,10 +172,13 @@ impl AuditFile {
 }
 
 impl std::io::Write for AuditFile {
-    /// A line that the file does not take goes to stderr.
+    /// A line that cannot be written to the file goes to stderr.
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
         let written = self.open().and_then(|mut file| file.write_all(line));
-        written.or_else(|_| std::io::stderr().write_all(line)).map(|()| line.len())
+        if written.is_err() {
+            std::io::stderr().write_all(line)?;
+        }
+        Ok(line.len())
     }
 
     fn flush(&mut self) -> std::io::Result<()> {
@@ -180,10 +208,13 @@ fn log_filter() -> EnvFilter {
 /// Parses a filter, and extends it so that the spans for trace export stay out of the log. Without
 /// a collector, this disables those spans entirely.
 fn parse_log_filter(text: &str) -> EnvFilter {
-    let parse = |filter: &str| EnvFilter::try_new(format!("{filter},{TARGET}=off")).ok();
     // An empty filter would hide all events, even errors.
-    let configured = if text.trim().is_empty() { None } else { parse(text) };
-    configured.or_else(|| parse(DEFAULT_FILTER)).unwrap_or_default()
+    if !text.trim().is_empty()
+        && let Ok(filter) = EnvFilter::try_new(format!("{text},{TARGET}=off"))
+    {
+        return filter;
+    }
+    EnvFilter::try_new(format!("{DEFAULT_FILTER},{TARGET}=off")).unwrap_or_default()
 }
 
 /// The layer that writes the log. It uses no colours, because the log is mostly read from files.
@@ -199,8 +230,8 @@ where
     }
 }
 
-/// A format that adds the priority for journald. It writes nothing for the events that [`is_stop_error`] selects. `RUST_LOG` cannot
-/// select them, because their modules also log real errors.
+/// A format that adds the priority for journald. It writes nothing for the events that [`is_stop_error`]
+/// selects. `RUST_LOG` cannot select them, because their modules also log real errors.
 struct LineFormat<F>(F);
 
 impl<S, N, F> FormatEvent<S, N> for LineFormat<F>
@@ -226,18 +257,22 @@ where
 
 /// Whether the event is openraft's error about a request or a heartbeat for a stopped shard.
 /// If a failure has stopped the shard, openraft logs that failure in another event.
+///
+/// openraft logs these errors as text only, so there is no kind to match on.
 fn is_stop_error(event: &Event<'_>) -> bool {
     let metadata = event.metadata();
     let Some(module) = metadata.target().strip_prefix("openraft::") else { return false };
     if *metadata.level() != Level::ERROR {
         return false;
     }
+
     let mut message = String::new();
     event.record(&mut |field: &Field, value: &dyn Debug| {
         if field.name() == "message" {
             message = format!("{value:?}");
         }
     });
+
     let is_clean_stop = message.ends_with(": raft stopped");
     match module {
         "raft::stream_append" => is_clean_stop,
@@ -250,17 +285,19 @@ fn is_stop_error(event: &Event<'_>) -> bool {
     }
 }
 
-fn parse_endpoint(text: &str) -> Result<String, &'static str> {
+fn parse_endpoint(text: &str) -> Result<String, FlagError> {
     match text.strip_prefix("http://") {
-        Some(address) if address.contains('@') => Err("a user and a password are not supported"),
+        Some(address) if address.contains('@') => Err(FlagError::Credentials),
         Some(address) if !address.is_empty() => Ok(text.to_owned()),
-        _ => Err("expected http://HOST:PORT; TLS is not supported, so run the collector nearby"),
+        _ => Err(FlagError::NotHttp),
     }
 }
 
-fn parse_share(text: &str) -> Result<f64, &'static str> {
-    let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
-    share.ok_or("expected a number from 0 to 1")
+fn parse_share(text: &str) -> Result<f64, FlagError> {
+    match text.parse() {
+        Ok(share) if (0.0..=1.0).contains(&share) => Ok(share),
+        _ => Err(FlagError::NotShare),
+    }
 }
 
 #[cfg(test)]

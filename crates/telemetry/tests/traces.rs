@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use tercet_proto::{child_span, remote_span, request_span, traces};
 use tercet_telemetry::{LogFormat, TelemetryArgs, span_counts};
+use tercet_wait::{Wait, lazy};
 use tracing::Instrument as _;
 
 const TRACE_PREFIX: &str = "00-0af7651916cd43dd8448eb211c80319c-";
@@ -131,10 +132,9 @@ async fn a_collector_that_is_down_only_loses_spans() {
     }
     let counts = || span_counts().expect("traces are on");
     assert_eq!((counts().pending, counts().dropped), (8_192, 20_000 - 8_192));
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let wait = Wait::up_to(Duration::from_secs(60));
     while counts().pending > 0 {
-        assert!(Instant::now() < deadline, "{:?}", counts());
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        wait.sleep(lazy(|| format!("{:?}", counts()))).await;
     }
     assert_eq!((counts().exported, counts().dropped), (0, 20_000));
 }

@@ -13,7 +13,6 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio_rustls::rustls::RootCertStore;
 use tokio_rustls::rustls::crypto::ring;
@@ -50,18 +49,35 @@ pub(crate) struct OwnCert {
     pub(crate) key: PrivateKeyDer<'static>,
 }
 
-/// Inode, size and modification time of the three files, to detect changes.
+/// The stamps of the three files, to detect changes. A missing file has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FileStamps([Option<(u64, u64, i64, i64)>; 3]);
+pub(crate) struct FileStamps([Option<FileStamp>; 3]);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct FileStamp {
+    inode: u64,
+    bytes: u64,
+    modified_s: i64,
+    /// The nanoseconds after `modified_s`.
+    modified_ns: i64,
+}
 
 impl FileStamps {
     pub(crate) fn read(folder: &Path) -> Self {
-        Self([authority_file(folder), folder.join(CERTIFICATE_FILE), folder.join(KEY_FILE)].map(
-            |path| {
-                let file = fs::metadata(path).ok()?;
-                Some((file.ino(), file.len(), file.mtime(), file.mtime_nsec()))
-            },
-        ))
+        let paths = [authority_file(folder), folder.join(CERTIFICATE_FILE), folder.join(KEY_FILE)];
+        Self(paths.map(|path| FileStamp::read(&path)))
+    }
+}
+
+impl FileStamp {
+    fn read(path: &Path) -> Option<Self> {
+        let file = fs::metadata(path).ok()?;
+        Some(Self {
+            inode: file.ino(),
+            bytes: file.len(),
+            modified_s: file.mtime(),
+            modified_ns: file.mtime_nsec(),
+        })
     }
 }
 
@@ -83,22 +99,30 @@ impl CertFiles {
         for certificate in &authorities {
             roots.add(certificate.clone()).map_err(|error| TlsError::file(&authority, &error))?;
         }
-        let (file, key_file) = (folder.join(CERTIFICATE_FILE), folder.join(KEY_FILE));
-        let has_own = owner.is_some() || file.exists() || key_file.exists();
         let authority_expiry_s = authorities
             .iter()
             .filter_map(|authority| not_after_s(authority))
             .max()
             .unwrap_or(u64::MAX);
-        let (mut own, mut own_expiry_s) = (None, authority_expiry_s);
-        if has_own {
-            let chain = read_certificates(&file)?;
-            let key = read_key(&key_file)?;
-            verify_own(&file, &chain, &roots, owner)?;
-            own_expiry_s = chain.first().and_then(|leaf| not_after_s(leaf)).unwrap_or(u64::MAX);
-            own = Some(OwnCert { chain, key });
+        let roots = Arc::new(roots);
+
+        let file = folder.join(CERTIFICATE_FILE);
+        let key_file = folder.join(KEY_FILE);
+        let has_own = owner.is_some() || file.exists() || key_file.exists();
+        if !has_own {
+            return Ok(Self {
+                roots,
+                own: None,
+                own_expiry_s: authority_expiry_s,
+                authority_expiry_s,
+            });
         }
-        Ok(Self { roots: Arc::new(roots), own, own_expiry_s, authority_expiry_s })
+
+        let chain = read_certificates(&file)?;
+        let key = read_key(&key_file)?;
+        verify_own(&file, &chain, &roots, owner)?;
+        let own_expiry_s = chain.first().and_then(|leaf| not_after_s(leaf)).unwrap_or(u64::MAX);
+        Ok(Self { roots, own: Some(OwnCert { chain, key }), own_expiry_s, authority_expiry_s })
     }
 }
 
@@ -109,32 +133,26 @@ fn verify_own(
     roots: &RootCertStore,
     owner: Option<&CertName>,
 ) -> Result<(), TlsError> {
-    let invalid = |error: webpki::Error| TlsError::certificate(file, &describe(&error));
     let (leaf, intermediates) = chain
         .split_first()
         .ok_or_else(|| TlsError::certificate(file, "it contains no certificate"))?;
-    let end_entity = EndEntityCert::try_from(leaf).map_err(invalid)?;
-    let algorithms = ring::default_provider().signature_verification_algorithms.all;
-    let verify = |usage: KeyUsage| {
-        let checked = end_entity.verify_for_usage(
-            algorithms,
-            &roots.roots,
-            intermediates,
-            UnixTime::now(),
-            usage,
-            None,
-            None,
-        );
-        checked.map(drop).map_err(invalid)
-    };
-    verify(KeyUsage::client_auth())?;
-    let Some(owner) = owner else { return Ok(()) };
+
     // A node is also a TLS server, so its certificate must be valid for that use too.
-    verify(KeyUsage::server_auth())?;
+    let mut usages = vec![KeyUsage::client_auth()];
+    if owner.is_some() {
+        usages.push(KeyUsage::server_auth());
+    }
+    for usage in usages {
+        verify_chain(leaf, intermediates, roots, usage)
+            .map_err(|error| TlsError::certificate(file, &describe(&error)))?;
+    }
+
+    let Some(owner) = owner else { return Ok(()) };
     let names = names(leaf);
     if names.contains(owner) {
         return Ok(());
     }
+
     let found: Vec<String> = names.iter().map(ToString::to_string).collect();
     let found =
         if found.is_empty() { "no name of this cluster".to_owned() } else { found.join(", ") };
@@ -145,13 +163,32 @@ fn verify_own(
     })
 }
 
+fn verify_chain(
+    leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    roots: &RootCertStore,
+    usage: KeyUsage,
+) -> Result<(), webpki::Error> {
+    let algorithms = ring::default_provider().signature_verification_algorithms.all;
+    let end_entity = EndEntityCert::try_from(leaf)?;
+    end_entity.verify_for_usage(
+        algorithms,
+        &roots.roots,
+        intermediates,
+        UnixTime::now(),
+        usage,
+        None,
+        None,
+    )?;
+    Ok(())
+}
+
 /// Describes a certificate error for operators.
 fn describe(error: &webpki::Error) -> String {
     match error {
         webpki::Error::CertExpired { not_after, .. } => {
-            let since =
-                Duration::from_secs(UnixTime::now().as_secs().saturating_sub(not_after.as_secs()));
-            format!("expired {} hours ago", since.as_secs() / 3600)
+            let since_s = UnixTime::now().as_secs().saturating_sub(not_after.as_secs());
+            format!("expired {} hours ago", since_s / 3600)
         }
         webpki::Error::CertNotValidYet { .. } => "not valid yet".to_owned(),
         webpki::Error::UnknownIssuer => "its authority is not in ca.crt".to_owned(),
@@ -186,13 +223,13 @@ fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsErr
 }
 
 fn read_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let mode =
-        fs::metadata(file).map_err(|error| TlsError::file(file, &error))?.permissions().mode()
-            & 0o777;
+    let metadata = fs::metadata(file).map_err(|error| TlsError::file(file, &error))?;
+    let mode = metadata.permissions().mode() & 0o777;
     // Group access is allowed: Kubernetes mounts secrets that way for users other than root.
     if mode & 0o007 != 0 {
         return Err(TlsError::KeyWorldReadable { file: file.display().to_string(), mode });
     }
+
     // The parser's error is not logged: it could contain a part of the key.
     PrivateKeyDer::from_pem_slice(&read_file(file)?)
         .map_err(|_| TlsError::file(file, "it contains no private key"))

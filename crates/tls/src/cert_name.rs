@@ -65,25 +65,29 @@ impl CertName {
             [name, CLIENT, ZONE] => Self::Client(name.to_owned()),
             _ => return None,
         };
+
         // Rejects other spellings, such as 02 for 2.
-        (name.is_valid() && name.dns() == dns).then_some(name)
+        if !name.is_valid() || name.dns() != dns {
+            return None;
+        }
+        Some(name)
     }
 
     /// Whether the name is a valid DNS name.
     #[must_use]
     pub fn is_valid(&self) -> bool {
-        let is_label = |text: &str| {
-            let is_char = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
-            !text.is_empty()
-                && text.len() <= 63
-                && text.bytes().all(is_char)
-                && !text.starts_with('-')
-        };
         match self {
             Self::Node { service, number } => is_label(service) && *number > 0,
             Self::Client(name) => is_label(name),
         }
     }
+}
+
+/// Whether `text` can be one label of a DNS name, in lower case.
+fn is_label(text: &str) -> bool {
+    let has_valid_bytes =
+        text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
+    (1..=63).contains(&text.len()) && has_valid_bytes && !text.starts_with('-')
 }
 
 impl Display for CertName {

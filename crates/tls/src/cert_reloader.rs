@@ -12,11 +12,13 @@ use parking_lot::{Mutex, RwLock};
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::UnixTime;
-use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use tokio_rustls::rustls::server::{
+    NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier,
+};
 use tokio_rustls::rustls::time_provider::TimeProvider;
 use tokio_rustls::rustls::{ClientConfig, Error, ServerConfig};
 
-use crate::cert_files::{CERTIFICATE_FILE, CertFiles, FileStamps};
+use crate::cert_files::{CERTIFICATE_FILE, CertFiles, FileStamps, OwnCert};
 use crate::cert_name::CertName;
 use crate::error::TlsError;
 use crate::limits::CERT_CHECK_INTERVAL;
@@ -37,8 +39,10 @@ struct Clock(OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>);
 
 impl TimeProvider for Clock {
     fn current_time(&self) -> Option<UnixTime> {
-        let since_epoch = self.0.get().map(|now_ms| Duration::from_millis(now_ms()));
-        Some(since_epoch.map_or_else(UnixTime::now, UnixTime::since_unix_epoch))
+        Some(match self.0.get() {
+            Some(now_ms) => UnixTime::since_unix_epoch(Duration::from_millis(now_ms())),
+            None => UnixTime::now(),
+        })
     }
 }
 
@@ -60,9 +64,25 @@ struct ReloadState {
 pub(crate) struct TlsConfigs {
     client: Arc<ClientConfig>,
     /// One configuration for each protocol, with and without accepting anonymous clients.
-    servers: Vec<(Protocol, bool, Arc<ServerConfig>)>,
+    servers: Vec<ListenerConfig>,
     own_expiry_s: u64,
     authority_expiry_s: u64,
+}
+
+/// The configuration for one kind of listener.
+struct ListenerConfig {
+    protocol: Protocol,
+    allows_anonymous: bool,
+    config: Arc<ServerConfig>,
+}
+
+/// Why rustls rejects the files for a listener.
+#[derive(Debug, thiserror::Error)]
+enum ServerConfigError {
+    #[error(transparent)]
+    Authorities(#[from] VerifierBuilderError),
+    #[error(transparent)]
+    Certificate(#[from] Error),
 }
 
 /// Expiry and reload state of certificates.
@@ -80,7 +100,8 @@ pub struct CertStatus {
     pub reload_error: Option<String>,
 }
 
-/// The time that a certificate has left, by the clock with which TLS checks it. Units: seconds; `expiry_s` since 1970.
+/// The seconds that a certificate has left by the system clock, or 0 if it has expired. `expiry_s` is in
+/// seconds since the Unix epoch.
 #[must_use]
 pub fn seconds_until(expiry_s: u64) -> u64 {
     expiry_s.saturating_sub(UnixTime::now().as_secs())
@@ -93,6 +114,7 @@ impl CertReloader {
         let stamps = FileStamps::read(folder);
         let clock = Arc::default();
         let configs = TlsConfigs::read(folder, expected_name.as_ref(), &clock)?;
+
         let state =
             ReloadState { checked_at: Instant::now(), stamps, renewed: 0, reload_error: None };
         let configs = RwLock::new(Arc::new(configs));
@@ -115,8 +137,9 @@ impl CertReloader {
     pub fn status(&self) -> CertStatus {
         let configs = self.configs();
         let state = self.state.lock();
-        let (own_seconds_left, authority_seconds_left) =
-            (seconds_until(configs.own_expiry_s), seconds_until(configs.authority_expiry_s));
+
+        let own_seconds_left = seconds_until(configs.own_expiry_s);
+        let authority_seconds_left = seconds_until(configs.authority_expiry_s);
         let seconds_left = own_seconds_left.min(authority_seconds_left);
         CertStatus {
             seconds_left,
@@ -143,10 +166,10 @@ impl CertReloader {
     /// The configuration for a listener. Returns `None` if the directory has no certificate.
     pub fn server(&self, protocol: Protocol, allows_anonymous: bool) -> Option<Arc<ServerConfig>> {
         let configs = self.configs();
-        let server = configs.servers.iter().find(|(candidate, anonymous, _)| {
-            *candidate == protocol && *anonymous == allows_anonymous
-        });
-        server.map(|(_, _, config)| Arc::clone(config))
+        let server = configs.servers.iter().find(|server| {
+            server.protocol == protocol && server.allows_anonymous == allows_anonymous
+        })?;
+        Some(Arc::clone(&server.config))
     }
 
     /// The newest valid configuration.
@@ -161,12 +184,14 @@ impl CertReloader {
             return;
         }
         state.checked_at = Instant::now();
+
         // The stamps are read before the contents. If a file changes between the two reads, the
         // next check sees a new stamp and reloads it.
         let stamps = FileStamps::read(&self.folder);
         if stamps == state.stamps {
             return;
         }
+
         state.stamps = stamps;
         match TlsConfigs::read(&self.folder, self.expected_name.as_ref(), &self.clock) {
             Ok(configs) => {
@@ -210,20 +235,26 @@ impl TlsConfigs {
     ) -> Result<Self, TlsError> {
         let files = CertFiles::read(folder, expected_name)?;
         let file = folder.join(CERTIFICATE_FILE);
-        let invalid = |error: Error| TlsError::certificate(&file, &error);
-        let client = client_config(&files, Arc::clone(clock)).map_err(invalid)?;
+        let client = client_config(&files, Arc::clone(clock))
+            .map_err(|error| TlsError::certificate(&file, &error))?;
+
         let mut servers = Vec::new();
-        if files.own.is_some() {
+        if let Some(own) = &files.own {
             for allows_anonymous in [false, true] {
-                let config = server_config(&files, allows_anonymous, Arc::clone(clock))
-                    .map_err(|reason| TlsError::certificate(&file, &reason))?;
+                let config = server_config(&files, own, allows_anonymous, Arc::clone(clock))
+                    .map_err(|error| TlsError::certificate(&file, &error))?;
                 for protocol in Protocol::ALL {
                     let mut config = config.clone();
                     config.alpn_protocols = protocol.alpn();
-                    servers.push((protocol, allows_anonymous, Arc::new(config)));
+                    servers.push(ListenerConfig {
+                        protocol,
+                        allows_anonymous,
+                        config: Arc::new(config),
+                    });
                 }
             }
         }
+
         Ok(Self {
             client: Arc::new(client),
             servers,
@@ -242,6 +273,7 @@ fn client_config(files: &CertFiles, clock: Arc<Clock>) -> Result<ClientConfig, E
         Some(own) => builder.with_client_auth_cert(own.chain.clone(), own.key.clone_key())?,
         None => builder.with_no_client_auth(),
     };
+
     // Without session resumption, each connection verifies the certificates again. Connections are
     // long-lived, so the cost is small.
     config.resumption = Resumption::disabled();
@@ -250,23 +282,23 @@ fn client_config(files: &CertFiles, clock: Arc<Clock>) -> Result<ClientConfig, E
 
 fn server_config(
     files: &CertFiles,
+    own: &OwnCert,
     allows_anonymous: bool,
     clock: Arc<Clock>,
-) -> Result<ServerConfig, String> {
-    let own = files.own.as_ref().ok_or("the directory has no tls.crt")?;
+) -> Result<ServerConfig, ServerConfigError> {
     let provider = Arc::new(ring::default_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(
         Arc::clone(&files.roots),
         Arc::clone(&provider),
     );
     let verifier = if allows_anonymous { verifier.allow_unauthenticated() } else { verifier };
-    let verifier = verifier.build().map_err(|error| error.to_string())?;
-    let builder = ServerConfig::builder_with_details(provider, clock);
-    let builder =
-        builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-    let builder = builder.with_client_cert_verifier(verifier);
-    let config = builder.with_single_cert(own.chain.clone(), own.key.clone_key());
-    let mut config = config.map_err(|error| error.to_string())?;
+    let verifier = verifier.build()?;
+
+    let mut config = ServerConfig::builder_with_details(provider, clock)
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(own.chain.clone(), own.key.clone_key())?;
+
     // A resumed session would accept a certificate that has expired since.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

@@ -31,6 +31,14 @@ use crate::protocol::Protocol;
 /// Size of the buffer for the server's first bytes.
 const HEAD_BYTES: usize = 1024;
 
+/// A failed TLS handshake. [`Connector::stream`] returns it inside an [`Error`], where `get_ref` finds it.
+#[derive(Debug, thiserror::Error)]
+#[error("TLS with {address}: {reason}")]
+pub struct HandshakeError {
+    address: String,
+    reason: String,
+}
+
 /// Opens connections to servers.
 #[derive(Clone, Debug, Default)]
 pub struct Connector {
@@ -62,8 +70,8 @@ impl Connector {
         Self { dialer: Some(dialer), ..self }
     }
 
-    /// A connector that shows `observer` the address of each server and the names in its certificate, before the
-    /// connection is used.
+    /// A connector that calls `observer` with the address of each server and the names in its certificate,
+    /// before the connection is used.
     #[must_use]
     pub fn with_observer(self, observer: fn(&str, &[CertName])) -> Self {
         Self { observer: Some(observer), ..self }
@@ -104,13 +112,11 @@ impl Connector {
     ) -> Result<Box<dyn Stream>, Error> {
         let stream = self.dial(address).await?;
         let Some(certificates) = &self.certificates else { return Ok(stream) };
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        let name = self.name.as_ref().map_or_else(|| host.to_owned(), CertName::dns);
-        let name = ServerName::try_from(name)
-            .map_err(|error| Error::new(ErrorKind::InvalidInput, error))?;
+
+        let name = self.server_name(address)?;
         let mut config = (*certificates.client()).clone();
         config.alpn_protocols = protocol.alpn();
+
         let handshake = async {
             let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
             if let Some(observer) = self.observer
@@ -131,19 +137,31 @@ impl Connector {
                     ));
                 }
             }
+
+            // The caller reads the bytes in `head` first.
             let (reader, writer) = tokio::io::split(stream);
             let stream = tokio::io::join(Cursor::new(head).chain(reader), writer);
             Ok::<Box<dyn Stream>, Error>(Box::new(stream))
         };
-        let timed_out = || {
+
+        let result = timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|_| {
             Err(Error::new(ErrorKind::TimedOut, "handshake timed out; does the server use TLS?"))
+        });
+        result.map_err(|error| {
+            let reason = describe(&error);
+            Error::new(error.kind(), HandshakeError { address: address.to_owned(), reason })
+        })
+    }
+
+    /// The name that the certificate of the server at `address` must have.
+    fn server_name(&self, address: &str) -> Result<ServerName<'static>, Error> {
+        let name = if let Some(name) = &self.name {
+            name.dns()
+        } else {
+            let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+            host.trim_start_matches('[').trim_end_matches(']').to_owned()
         };
-        timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|_| timed_out()).map_err(
-            |error| {
-                let kind = error.kind();
-                Error::new(kind, format!("TLS with {address}: {}", describe(&error)))
-            },
-        )
+        ServerName::try_from(name).map_err(|error| Error::new(ErrorKind::InvalidInput, error))
     }
 
     async fn dial(&self, address: &str) -> Result<Box<dyn Stream>, Error> {

@@ -14,10 +14,13 @@ mod web;
 pub use cert_files::{AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, names};
 pub use cert_name::CertName;
 pub use cert_reloader::{CertReloader, CertStatus, seconds_until};
-pub use connector::Connector;
+pub use connector::{Connector, HandshakeError};
 pub use dialer::{Dialer, Dialing, Stream};
 pub use error::TlsError;
 pub use handshake::{HANDSHAKE_TIMEOUT, describe};
 pub use limits::CERT_CHECK_INTERVAL;
 pub use protocol::Protocol;
-pub use web::{check_web_certificate, probe_client_config, system_authorities, web_client_config};
+pub use web::{
+    WebCertificateError, WebClientError, check_web_certificate, probe_client_config,
+    system_authorities, web_client_config,
+};

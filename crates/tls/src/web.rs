@@ -8,8 +8,10 @@ use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
 use tokio_rustls::rustls::crypto::{self, WebPkiSupportedAlgorithms, ring};
-use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject as _};
+use tokio_rustls::rustls::pki_types::{
+    CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName, UnixTime,
+};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{
     ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
@@ -23,6 +25,56 @@ use crate::cert_files::not_after_s;
 const SYSTEM_ROOTS: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
+/// Why the settings of a client cannot be made.
+#[derive(Debug, thiserror::Error)]
+pub enum WebClientError {
+    /// A file of authorities cannot be read, or is not in the format PEM.
+    #[error("{}: {error}", file.display())]
+    Unreadable {
+        /// Its path.
+        file: PathBuf,
+        /// The cause.
+        error: pem::Error,
+    },
+    /// A file of authorities has no certificate.
+    #[error("{}: the file contains no PEM certificate", .0.display())]
+    NoCertificate(PathBuf),
+    /// A certificate in a file cannot be an authority.
+    #[error("{}: {error}", file.display())]
+    InvalidAuthority {
+        /// The path of the file.
+        file: PathBuf,
+        /// The cause.
+        error: Error,
+    },
+    /// The library supports no version of TLS.
+    #[error("{0}")]
+    Unsupported(Error),
+}
+
+/// Why no client would accept the certificate of a web server.
+#[derive(Debug, thiserror::Error)]
+pub enum WebCertificateError {
+    /// The text has no certificate.
+    #[error("it has no certificate in the format PEM")]
+    NoCertificate,
+    /// The text has no private key. The parser's error is left out, because it could contain a part of one.
+    #[error("it has no private key")]
+    NoPrivateKey,
+    /// The key belongs to another certificate.
+    #[error("its key does not fit its first certificate: {0}")]
+    KeyMismatch(Error),
+    /// The expected host is neither a DNS name nor an IP address.
+    #[error("{0}")]
+    InvalidHost(InvalidDnsNameError),
+    /// The certificate is not valid for this name.
+    #[error("its certificate is not for the name {0}")]
+    WrongName(String),
+    /// The certificate has expired.
+    #[error("its certificate has expired")]
+    Expired,
+}
+
 /// The file with the authorities that the system trusts, if it has one.
 #[must_use]
 pub fn system_authorities() -> Option<&'static Path> {
@@ -30,38 +82,39 @@ pub fn system_authorities() -> Option<&'static Path> {
 }
 
 /// The settings of a client that trusts the system's authorities and those in `files` (PEM).
-///
-/// Errors: a file is unreadable or has no certificate. The text begins with its path.
-pub fn web_client_config(files: &[PathBuf]) -> Result<ClientConfig, String> {
+pub fn web_client_config(files: &[PathBuf]) -> Result<ClientConfig, WebClientError> {
     let mut roots = RootCertStore::empty();
     // Without a system file, public servers are not trusted.
     let system_roots = system_authorities().and_then(|file| read_certificates(file).ok());
     roots.add_parsable_certificates(system_roots.unwrap_or_default());
+
     for file in files {
-        let failed = |reason: String| format!("{}: {reason}", file.display());
-        let certificates = read_certificates(file).map_err(failed)?;
+        let certificates = read_certificates(file)
+            .map_err(|error| WebClientError::Unreadable { file: file.clone(), error })?;
         if certificates.is_empty() {
-            return Err(failed("the file contains no PEM certificate".to_owned()));
+            return Err(WebClientError::NoCertificate(file.clone()));
         }
         for authority in certificates {
-            roots.add(authority).map_err(|error| failed(error.to_string()))?;
+            roots
+                .add(authority)
+                .map_err(|error| WebClientError::InvalidAuthority { file: file.clone(), error })?;
         }
     }
     trusting(roots)
 }
 
-fn trusting(roots: RootCertStore) -> Result<ClientConfig, String> {
+fn trusting(roots: RootCertStore) -> Result<ClientConfig, WebClientError> {
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder =
-        builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+        builder.with_safe_default_protocol_versions().map_err(WebClientError::Unsupported)?;
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// The settings of a client that only looks whether a web server works, and must send nothing secret. It checks the
-/// name and the expiry of the certificate, but not its authority, which perhaps only the real clients know.
+/// The settings of a client for health checks, which must send nothing secret. It checks the name and
+/// the expiry of the certificate. It does not check the authority, which perhaps only the real clients know.
 ///
-/// Errors: the library supports no version of TLS.
-pub fn probe_client_config() -> Result<ClientConfig, String> {
+/// Errors: `Unsupported`.
+pub fn probe_client_config() -> Result<ClientConfig, WebClientError> {
     let mut config = trusting(RootCertStore::empty())?;
     let algorithms = ring::default_provider().signature_verification_algorithms;
     config.dangerous().set_certificate_verifier(Arc::new(AnyAuthority(algorithms)));
@@ -70,6 +123,7 @@ pub fn probe_client_config() -> Result<ClientConfig, String> {
     Ok(config)
 }
 
+/// Accepts a certificate of any authority, if it has the right name and has not expired.
 #[derive(Debug)]
 struct AnyAuthority(WebPkiSupportedAlgorithms);
 
@@ -82,7 +136,8 @@ impl ServerCertVerifier for AnyAuthority {
         _ocsp_response: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        check_leaf(leaf, name).map(|_| ServerCertVerified::assertion()).map_err(Error::General)
+        check_leaf(leaf, name).map_err(|error| Error::General(error.to_string()))?;
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -108,31 +163,35 @@ impl ServerCertVerifier for AnyAuthority {
     }
 }
 
-/// Checks the certificate of a web server: its chain and its private key, as PEM. Returns when it expires, in
-/// seconds since the Unix epoch.
-///
-/// Errors: why no client would accept it for `host`, whatever its authority is.
-pub fn check_web_certificate(pem: &str, host: &str) -> Result<u64, String> {
+/// Checks the certificate of the web server `host`, whatever its authority is. `pem` has the chain and the
+/// private key. Returns when it expires, in seconds since the Unix epoch.
+pub fn check_web_certificate(pem: &str, host: &str) -> Result<u64, WebCertificateError> {
     let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
-    let leaf = chain.first().ok_or("it has no certificate in the format PEM")?.clone();
-    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| "it has no private key")?;
+    let leaf = chain.first().ok_or(WebCertificateError::NoCertificate)?.clone();
+    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())
+        .map_err(|_| WebCertificateError::NoPrivateKey)?;
     CertifiedKey::from_der(chain, key, &ring::default_provider())
-        .map_err(|error| format!("its key does not fit its first certificate: {error}"))?;
+        .map_err(WebCertificateError::KeyMismatch)?;
 
-    let name = ServerName::try_from(host).map_err(|error| error.to_string())?;
+    let name = ServerName::try_from(host).map_err(WebCertificateError::InvalidHost)?;
     check_leaf(&leaf, &name)
 }
 
-fn check_leaf(leaf: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<u64, String> {
+/// Checks the name and the expiry of a certificate, and returns the expiry in Unix seconds.
+fn check_leaf(
+    leaf: &CertificateDer<'_>,
+    name: &ServerName<'_>,
+) -> Result<u64, WebCertificateError> {
     EndEntityCert::try_from(leaf)
         .and_then(|parsed| parsed.verify_is_valid_for_subject_name(name))
-        .map_err(|_| format!("its certificate is not for the name {}", name.to_str()))?;
+        .map_err(|_| WebCertificateError::WrongName(name.to_str().into_owned()))?;
 
-    let expiry_s = not_after_s(leaf).filter(|end| *end > UnixTime::now().as_secs());
-    expiry_s.ok_or_else(|| "its certificate has expired".to_owned())
+    match not_after_s(leaf) {
+        Some(expiry_s) if expiry_s > UnixTime::now().as_secs() => Ok(expiry_s),
+        _ => Err(WebCertificateError::Expired),
+    }
 }
 
-fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let certificates = CertificateDer::pem_file_iter(file).map_err(|error| error.to_string())?;
-    certificates.collect::<Result<_, _>>().map_err(|error| error.to_string())
+fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, pem::Error> {
+    CertificateDer::pem_file_iter(file)?.collect()
 }

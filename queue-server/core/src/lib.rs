@@ -6,20 +6,22 @@
 //!
 //! The glossary in `ARCHITECTURE.md` defines the terms.
 //!
-//! A module imports only from those below it:
+//! A module imports only from those below it, and the methods of a type stand in the module that defines it.
+//! So no call runs upwards. Each type in the middle column keeps its fields to its module.
 //!
-//! | module | contents |
-//! |---|---|
-//! | `apply`, `load` | the entry points |
-//! | `timers` | ticks: the leader finds the work that is due, and each replica applies it |
-//! | `history`, `topic`, `migration` | the commands and queries of these subjects |
-//! | `transfer` | messages that move to another queue |
-//! | `shard` | [`QueueMachine`]: all queues, their names and the limits that they share |
-//! | `queue` | one queue, whose operations combine its parts |
-//! | `commands` | the input, as data |
-//! | `parts` | what is ready, in flight or waiting, limits, deduplication; each with its own rows |
-//! | `storage` | the keys of the rows |
-//! | `model`, `collections`, `limits` | data types |
+//! | module | state | contents |
+//! |---|---|---|
+//! | `machine` | [`QueueMachine`] | the entry points; it is composed of the next four types |
+//! | `timers` | | ticks: the leader finds the work that is due, and each replica applies it |
+//! | `topic`, `history` | `Topics` | topics and subscriptions; searching, tracing and changing stored messages |
+//! | `transfer` | `Redrives` | messages that move to another queue |
+//! | `migration` | `Migrations` | queues that move to another shard, and where they are now |
+//! | `shard` | `Queues` | all queues, their names and the limits that they share |
+//! | `queue` | `Queue` | one queue, whose operations combine its parts |
+//! | `commands` | | the input, as data |
+//! | `parts` | | what is ready, in flight or waiting, limits, deduplication; each with its own rows |
+//! | `storage` | | the keys of the rows |
+//! | `model`, `collections`, `limits` | | data types |
 #![deny(
     clippy::arithmetic_side_effects,
     clippy::float_arithmetic,
@@ -27,12 +29,11 @@
     clippy::iter_over_hash_type
 )]
 
-mod apply;
 mod collections;
 mod commands;
 mod history;
 pub mod limits;
-mod load;
+mod machine;
 mod migration;
 mod model;
 mod parts;
@@ -50,14 +51,19 @@ pub use commands::message_change::{MessageAction, MessageChange};
 pub use commands::migration::{MigratingMessage, MigrationBatch};
 pub use commands::outbox_record::QueueRecord;
 pub use commands::topic_command::{Matches, Publication, PublishOptions, Recipients, TopicCommand};
+pub use commands::volume::MessageVolume;
 pub use history::change_message::PreparedChange;
-pub use history::find_message::{LocatedMessage, MessageLookup};
+pub use history::find_message::LocatedMessage;
 pub use history::measure::Measurement;
 pub use history::message_trace::{EventPage, MessageTrace};
 pub use history::peek::{MessageView, PeekState};
 pub use history::rewind::RewindRound;
-pub use history::search::{SearchCandidates, SearchCursor, SearchFilter, SearchPage};
+pub use history::search::{SearchCandidates, SearchCursor, SearchFilter, SearchPage, SearchQuery};
 pub use history::waits::{BlockedGroup, QueueInspection, TenantLoad, Wait};
+pub use machine::blocked::BlockedMessages;
+pub use machine::history::MessageLookup;
+pub use machine::state::QueueMachine;
+pub use migration::phases::{IncomingMigration, MigrationPhase, OutgoingMigration};
 pub use model::address::{BlockedReason, QueueAddress};
 pub use model::attempts::DeliveryAttempts;
 pub use model::attributes::{
@@ -69,6 +75,7 @@ pub use model::departure::Departure;
 pub use model::event::{EventKind, QueueEvent};
 pub use model::filter::keys::FilterKind;
 pub use model::filter::policy::FilterScope;
+pub use model::filter::policy_error::FilterPolicyError;
 pub use model::flow::{Creator, Flow};
 pub use model::idempotency_key::IdempotencyKey;
 pub use model::ids::{DeliveryNumber, MessageId, QueueId, TopicId};
@@ -91,11 +98,9 @@ pub use model::subscription::{
 pub use model::topic::{SignatureVersion, TopicAttributes, TopicChanges};
 pub use model::totals::QueueTotals;
 pub use parts::throttle::ReachedLimit;
-pub use shard::blocked::BlockedMessages;
-pub use shard::migrations::{IncomingMigration, MigrationPhase, OutgoingMigration};
-pub use shard::read::{BlockedDeadLetters, MemoryUsage, MessageCounts, QueueStatus};
-pub use shard::state::QueueMachine;
-pub use shard::usage::{MessageVolume, StoredMessages};
+pub use queue::status::{
+    BlockedDeadLetters, MemoryUsage, MessageCounts, QueueStatus, StoredMessages,
+};
 pub use storage::keys::queue_of_key;
 pub use timers::expiry_preview::DroppedMessages;
 pub use timers::turns::TeamTurns;

@@ -13,9 +13,9 @@ pub const MAX_QUEUES: usize = 10_000;
 pub const MAX_TOPICS: usize = 1_000;
 /// Subscriptions of one topic (CMQ, 2023: 500).
 pub const MAX_SUBSCRIPTIONS_PER_TOPIC: usize = 500;
-/// Those of one guest.
+/// Subscriptions of one topic that one guest has: a subscriber who does not manage the topic.
 pub const MAX_GUEST_SUBSCRIPTIONS: usize = 50;
-/// All guests of a topic together may have so many times the subscriptions and comparisons of one.
+/// All guests of a topic together may have this many times the subscriptions and comparisons of one.
 pub const GUEST_SHARES: usize = 2;
 /// Subscriptions of one shard: each has a queue.
 pub const MAX_SUBSCRIPTIONS: usize = 10_000;
@@ -41,6 +41,9 @@ pub const ID_BLOCK_BITS: u32 = 26;
 /// Messages after which a queue gets no further ids, so that its positions cannot
 /// overflow: 412 billion, or 3,000 a second for four years.
 pub const MAX_MESSAGES_PER_QUEUE_LIFE: u64 = (1 << LANE_NUMBER_BITS) - (2 << MESSAGE_BITS);
+/// Largest total that a migration carries over. No queue reaches it, and 63 of them add up without
+/// an overflow.
+pub const MAX_MIGRATED_TOTAL: u64 = 1 << 58;
 /// Bits of the shard in a message id.
 pub const SHARD_BITS: u32 = 8;
 /// Shards of queues in a cluster. Shard 0 is the directory.
@@ -62,7 +65,7 @@ pub const LANE_NUMBER_BITS: u32 = 39;
 /// Lanes of all queues of a shard together, besides their default lanes: 40 to 70 bytes
 /// of memory each. Each combination of priority, tenant and message group that has messages needs
 /// one. A unique key counts as one, and so does a tenant with a delivery in the current period of its
-/// rate. A queue leaves as many lanes free as it has, so a single one gets half of them.
+/// rate. A single queue can use at most half of the lanes that the others leave.
 pub const MAX_LANES: u64 = 32_000_000;
 /// Lanes that one step changes, of work that concerns all lanes of a queue: erasing after a purge,
 /// and resuming after a migration.
@@ -84,7 +87,7 @@ pub const IDEMPOTENCY_WINDOW_S: u32 = 300;
 /// The longest window of a key that is found by an index in memory. It covers all keys of SQS.
 /// Units: seconds.
 pub const MAX_INDEXED_WINDOW_S: u32 = IDEMPOTENCY_WINDOW_S;
-/// A row of deduplication ids and idempotency keys takes no more once it has this size.
+/// No more keys are appended to a row of deduplication ids and idempotency keys once it has this size.
 pub const DEDUP_PACK_BYTES: usize = 2_048;
 /// Ended deduplication ids and idempotency keys are deleted together at multiples of this time.
 /// Otherwise each send would later cause a tick of its own.
@@ -128,7 +131,7 @@ pub const MAX_METADATA_KEY_BYTES: usize = 1_024;
 pub const MAX_METADATA_BYTES_PER_QUEUE: usize = 128 * 1024;
 /// Bytes of the keys and values in the metadata of one subscription.
 pub const MAX_METADATA_BYTES_PER_SUBSCRIPTION: usize = 16 * 1024;
-/// Bytes of the metadata and filter policies of a shard, which are held in memory. A queue
+/// Bytes of the metadata and filter policies of a shard, which are kept in memory. A queue
 /// that is migrated here is accepted even if it exceeds this limit.
 pub const MAX_METADATA_BYTES: usize = 32 * 1024 * 1024;
 /// Maximum and default of a topic's `retention_s` (CMQ: one day).
@@ -165,7 +168,7 @@ pub const MAX_OVERRIDES: usize = MAX_TENANT_OVERRIDES + 6;
 /// A subscription with a dead-letter queue gives its messages up when this many attempts in a row have
 /// not found its queue. The first ones make the directory say whether the queue is in another shard.
 pub const MAX_MISSING_ENDPOINT_ATTEMPTS: u32 = 3;
-/// A message is about to expire in the last of so many parts of its retention.
+/// The retention is divided into this many parts. In the last one, a message is about to expire.
 pub const RETENTION_PARTS: u64 = 4;
 /// The most rows that the dry run of a change reads of the messages in each state.
 pub(crate) const MAX_PREVIEWED_ROWS: usize = 5_000;
@@ -176,7 +179,7 @@ pub const DEAD_LETTER_GRACE_S: u32 = MAX_RETENTION_S - MAX_TOPIC_RETENTION_S;
 pub const READY_LANES_COUNTED: usize = 32;
 /// Schedules of one queue.
 pub const MAX_SCHEDULES_PER_QUEUE: usize = 1_000;
-/// Bytes of the body and the attributes of a schedule, which are held in memory.
+/// Bytes of the body and the attributes of a schedule, which are kept in memory.
 pub const MAX_SCHEDULE_BYTES: usize = 8 * 1024;
 /// What a schedule counts as metadata, besides its texts.
 pub const SCHEDULE_OVERHEAD_BYTES: usize = 256;
@@ -215,7 +218,7 @@ pub const MAX_FILTER_PATH_BYTES: usize = 1_024;
 pub const MAX_FILTER_COMPLEXITY: usize = 150;
 /// Comparisons of a filter policy. All exact values of a key are one, and each other pattern is one.
 pub const MAX_FILTER_COMPARISONS: usize = 150;
-/// To ignore the case of a value costs as much as so many comparisons.
+/// Ignoring the case of a value costs as much as this many comparisons.
 pub(crate) const LOWER_CASE_COMPARISONS: usize = 15;
 /// Comparisons of all filter policies that one guest has on a topic.
 pub const MAX_GUEST_COMPARISONS: usize = 2 * MAX_FILTER_COMPARISONS;
@@ -250,7 +253,7 @@ pub const DECAY_RETRIES: u32 = 176;
 /// If the target queue of a subscription is missing or full, forwarding is retried after 1 s, 2 s,
 /// 4 s and so on, up to this.
 pub const MAX_FORWARD_RETRY_MS: u64 = 60_000;
-/// The same for a quota, which has room again as soon as the subscriber's workers go on.
+/// The same if a quota is exceeded. It is shorter, since that ends as soon as the subscriber's workers catch up.
 pub(crate) const MAX_QUOTA_RETRY_MS: u64 = 4_000;
 /// How long pushes are also signed with the previous secret after a rotation, so that subscribers
 /// have time to switch.
@@ -300,7 +303,7 @@ pub const MAX_DELAY_MS: u64 = 400 * 86_400_000;
 /// Longest lease. `Settle` cannot extend a lease beyond this time after the receive.
 pub const MAX_LEASE_MS: u64 = MAX_VISIBILITY_TIMEOUT_S as u64 * 1_000;
 
-/// Messages of one queue that consumers hold (SQS: 120,000).
+/// Messages of one queue that are leased to consumers (SQS: 120,000).
 pub const MAX_IN_FLIGHT_PER_QUEUE: u64 = 200_000;
 /// Those of all queues of a shard together: about 150 bytes of memory each.
 pub const MAX_IN_FLIGHT: u64 = 2_000_000;
@@ -346,7 +349,7 @@ pub const MAX_SECRET_BYTES: usize = 192;
 
 /// The messages and steps that the queues share in one tick.
 pub const TICK_BUDGET: usize = 512;
-/// The least part of a tick for a team or a queue whose turn it is.
+/// The smallest share of a tick's budget for a team or a queue whose turn it is.
 pub const MIN_TICK_SHARE: usize = 16;
 /// Work items of one tick. The last queue may exceed the budget, because each kind of its work gets
 /// a part.
@@ -367,8 +370,8 @@ pub(crate) const MAX_SHARD_TIME_DIFFERENCE_MS: u64 = 60_000;
 pub(crate) const MAX_CORRECTED_DELAYS: usize = 256;
 /// The delays that are read to find those.
 pub(crate) const MAX_CHECKED_DELAYS: usize = 4_096;
-/// Copies of one message group that travel to another shard together. At 125 ms for the way there
-/// and back, that is 2,000 a second.
+/// Copies of one message group that are sent to another shard in one batch. With a round trip of
+/// 125 ms, that is 2,000 a second.
 pub const MAX_FORWARD_BATCH: usize = 256;
 /// Bytes of such a batch, unless it has only one copy.
 pub const MAX_FORWARD_BATCH_BYTES: usize = 1024 * 1024;
@@ -387,7 +390,7 @@ pub const MAX_ERASED_MESSAGES: usize = 1_024;
 /// Bytes of the bodies that one tick sends to other shards. The last body may exceed
 /// the limit.
 pub const MAX_TICK_BYTES: usize = 4 * 1024 * 1024;
-/// The same for the bodies that it leaves out, because it has them already. If the copies are rejected,
+/// The same for the bodies that a tick omits, because it contains them already. If the copies are rejected,
 /// each comes back with its own.
 pub const MAX_TICK_SHARED_BYTES: usize = 32 * 1024 * 1024;
 /// Bytes of an outbox record with the copies of a topic. The largest body leaves room for many rows.

@@ -260,7 +260,7 @@ fn check_settled(what: &str, attributes: Attributes, action: SettleAction, count
 
 fn check_waiting(count: usize) {
     let backoff = Backoff { min_ms: 3_600_000, max_ms: 3_600_000 };
-    let fail = SettleAction::Release { delay_ms: 0, failed: true };
+    let fail = SettleAction::Nack { delay_ms: 0, failed: true };
     check_settled(
         "messages in backoff",
         Attributes { backoff, ..Attributes::default() },

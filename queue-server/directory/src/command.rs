@@ -1,5 +1,5 @@
 //! The commands and replies of the directory: the state machine that records which
-//! shard holds each queue and topic, and which key pairs exist (see `machine`).
+//! shard contains each queue and topic, and which key pairs exist (see `machine`).
 
 use tercet_machine::{ShardId, Tagged};
 use tercet_queue_core::{NameKind, QueueLocation};
@@ -16,9 +16,11 @@ const MAX_SHARDS: usize = tercet_machine::limits::MAX_SHARDS as usize;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Assignment {
     /// Where it may be created.
+    #[bilrost(1)]
     pub location: QueueLocation,
     /// The fencing token for the create. It is valid only in that shard, and until the shard has
     /// told the directory that the name is unused.
+    #[bilrost(2)]
     pub token: u64,
 }
 
@@ -27,13 +29,17 @@ pub struct Assignment {
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct AssignLocation {
     /// What the name belongs to.
+    #[bilrost(1)]
     pub kind: NameKind,
     /// The name of the queue or topic.
+    #[bilrost(2)]
     pub name: String,
     /// The shards to choose from. The one with the fewest names is chosen.
+    #[bilrost(3)]
     pub shards: Vec<ShardId>,
     /// The name of a related queue, such as the dead-letter queue. If that queue has a location,
     /// its shard is chosen. May be empty.
+    #[bilrost(4)]
     pub colocate_with: String,
 }
 
@@ -87,9 +93,11 @@ pub enum DirectoryCommand {
     #[bilrost(tag(11), message)]
     ReportUnused {
         /// The name.
+        #[bilrost(1)]
         name: String,
         /// Its token before the queue was found missing. After a later assignment the report is
         /// ignored.
+        #[bilrost(2)]
         token: u64,
     },
     /// Wraps the data keys again, or adds some. The value has the revision that it replaces. Reply: `Done`.
@@ -101,11 +109,13 @@ pub enum DirectoryCommand {
     #[bilrost(tag(13), message)]
     RequireTls {
         /// What the name belongs to.
+        #[bilrost(1)]
         kind: NameKind,
         /// The name.
+        #[bilrost(2)]
         name: String,
         /// A bit set of [`crate::Permission`]s.
-        #[bilrost(encoding(varint))]
+        #[bilrost(tag(3), encoding(varint))]
         permissions: u8,
     },
 }
@@ -113,15 +123,20 @@ pub enum DirectoryCommand {
 impl DirectoryCommand {
     /// The check that precedes all work. Refuses: `CommandTooLarge`.
     pub fn check_size(&self) -> Result<(), DirectoryRefusal> {
-        let fits = bilrost::Message::encoded_len(self) <= MAX_DIRECTORY_COMMAND_BYTES;
-        if fits { Ok(()) } else { Err(DirectoryRefusal::CommandTooLarge) }
+        if bilrost::Message::encoded_len(self) > MAX_DIRECTORY_COMMAND_BYTES {
+            return Err(DirectoryRefusal::CommandTooLarge);
+        }
+        Ok(())
     }
 }
 
 tercet_machine::tagged_enum!(DirectoryCommand::Tick);
 impl Tagged for DirectoryCommand {
     fn is_valid(&self) -> bool {
-        !matches!(self, Self::AssignLocation(assign) if assign.shards.len() > MAX_SHARDS)
+        match self {
+            Self::AssignLocation(assign) => assign.shards.len() <= MAX_SHARDS,
+            _ => true,
+        }
     }
 }
 

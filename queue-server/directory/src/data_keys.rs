@@ -3,7 +3,7 @@
 //!
 //! Invariant: no key is ever removed, because a stored message may still need it.
 
-use tercet_machine::{Key, Layout as _, LoadError, RowSource, Rows, Tagged, scan_kind};
+use tercet_machine::{Count as _, Key, Layout as _, LoadError, RowSource, Rows, Tagged, scan_kind};
 use tercet_queue_core::EncryptedSecret;
 
 use crate::command::DirectoryRefusal;
@@ -16,8 +16,10 @@ const ROW: u8 = 0x26;
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct WrappedKey {
     /// The random number by which a sealed body names it.
+    #[bilrost(1)]
     pub id: u32,
     /// Its bytes.
+    #[bilrost(2)]
     pub key: EncryptedSecret,
 }
 
@@ -25,10 +27,13 @@ pub struct WrappedKey {
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct WrappedKeys {
     /// Rises with each change.
+    #[bilrost(1)]
     pub revision: u64,
-    /// The oldest first. The last one seals.
+    /// The oldest first. New data is sealed with the last one.
+    #[bilrost(2)]
     pub keys: Vec<WrappedKey>,
     /// The key that signs the notifications of SNS, once one was needed. One of the data keys seals it.
+    #[bilrost(3)]
     pub signing_key: Option<EncryptedSecret>,
 }
 
@@ -54,7 +59,8 @@ impl WrappedKeys {
         if new.keys.len() > MAX_DATA_KEYS {
             return Err(DirectoryRefusal::TooManyDataKeys);
         }
-        *self = Self { revision: new.revision.saturating_add(1), ..new };
+
+        *self = Self { revision: self.revision.plus(1), ..new };
         rows.put(Key::from_static(&[ROW]), self.to_bytes());
         Ok(())
     }

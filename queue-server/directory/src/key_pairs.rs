@@ -32,9 +32,9 @@ const ID_PREFIX: &str = "AKID";
 pub enum Permission {
     /// Send and publish.
     Send = 1,
-    /// Receive messages, and ack, extend or release them.
+    /// Receive messages, and ack, extend or nack them.
     Receive = 2,
-    /// Create, change, delete, purge, rewind, and look at messages. It includes the last two.
+    /// Create, change, delete, purge, rewind, and look at messages. It includes `Subscribe` and `Operate`.
     Manage = 4,
     /// See settings and counts, but no message. Every other permission includes this one.
     Read = 8,
@@ -48,9 +48,10 @@ pub enum Permission {
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Grant {
     /// A name, or a prefix followed by `*`; case-sensitive.
+    #[bilrost(1)]
     pub pattern: String,
     /// A bit set of [`Permission`]s.
-    #[bilrost(encoding(varint))]
+    #[bilrost(tag(2), encoding(varint))]
     pub permissions: u8,
 }
 
@@ -58,30 +59,43 @@ pub struct Grant {
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct KeyPair {
     /// The public half.
+    #[bilrost(1)]
     pub id: String,
     /// The secret half.
+    #[bilrost(2)]
     pub secret: EncryptedSecret,
     /// The secrets before the last rotations, and until when each is valid.
+    #[bilrost(3)]
     pub former: Vec<(EncryptedSecret, TimestampMs)>,
     /// Its permissions.
+    #[bilrost(4)]
     pub grants: Vec<Grant>,
     /// When the pair was created.
+    #[bilrost(5)]
     pub created: TimestampMs,
     /// When the secret was last changed.
+    #[bilrost(6)]
     pub rotated: TimestampMs,
     /// What it is for. May be empty.
+    #[bilrost(7)]
     pub name: String,
     /// From when on it is refused.
+    #[bilrost(8)]
     pub expires: Option<TimestampMs>,
     /// When it was last used, to within [`crate::limits::KEY_USE_INTERVAL_MS`].
+    #[bilrost(9)]
     pub last_used: Option<TimestampMs>,
     /// Set for a role. Its secret is shown to nobody, and signs its sessions.
+    #[bilrost(10)]
     pub trust: Option<Trust>,
     /// Who has created it.
+    #[bilrost(11)]
     pub creator: Creator,
     /// The ids of the last other credentials that have changed it, the oldest first.
+    #[bilrost(12)]
     pub changed_by: Vec<String>,
     /// As `last_used`, for the former secrets.
+    #[bilrost(13)]
     pub former_last_used: Option<TimestampMs>,
 }
 
@@ -118,8 +132,9 @@ impl KeyPair {
         self.patterns(permission).any(|pattern| matches_pattern(pattern, queue))
     }
 
-    /// Sets the permissions on the patterns of `grants`, as [`KeyCommand::Grant`] does. Refuses: `KeyInvalid`, after
-    /// which the pair is of no use.
+    /// Sets the permissions on the patterns of `grants`, as [`KeyCommand::Grant`] does.
+    ///
+    /// Refuses: `KeyInvalid`. The pair may be partly changed then, and must be discarded.
     pub fn regrant(&mut self, grants: Vec<Grant>) -> Result<(), KeyRefusal> {
         let are_valid = grants.iter().all(|grant| grant.permissions == 0 || grant.is_valid());
         if grants.len() > 2 * MAX_GRANTS || !are_valid {
@@ -132,6 +147,7 @@ impl KeyPair {
                 self.grants.push(grant);
             }
         }
+
         if self.grants.len() > MAX_GRANTS {
             return Err(KeyRefusal::KeyInvalid);
         }
@@ -160,7 +176,8 @@ impl KeyPair {
         self.changed_by.push(by.credential);
     }
 
-    /// A rotation may be repeated because its reply was lost. So it shortens no earlier overlap by more than asked.
+    /// Replaces the secret. A rotation may be retried because its reply was lost, so the former secrets stay
+    /// valid too, but for no longer than `overlap_ms`. Refuses: `TooManySecrets`.
     fn rotate(
         &mut self,
         now: TimestampMs,
@@ -202,28 +219,38 @@ pub enum KeyCommand {
     #[bilrost(tag(2), message)]
     Create {
         /// The public half: `AKID` and letters or digits.
+        #[bilrost(1)]
         id: String,
         /// The secret half.
+        #[bilrost(2)]
         secret: EncryptedSecret,
         /// Its permissions.
+        #[bilrost(3)]
         grants: Vec<Grant>,
         /// See [`KeyPair::name`].
+        #[bilrost(4)]
         name: String,
         /// See [`KeyPair::expires`].
+        #[bilrost(5)]
         expires: Option<TimestampMs>,
         /// The caller.
+        #[bilrost(6)]
         by: Creator,
     },
     /// Changes the secret. Refuses: `KeyInvalid`, `KeyMissing`, `TooManySecrets`.
     #[bilrost(tag(3), message)]
     Rotate {
         /// The public half.
+        #[bilrost(1)]
         id: String,
         /// The new secret.
+        #[bilrost(2)]
         secret: EncryptedSecret,
         /// How long former secrets stay valid at most. Units: milliseconds.
+        #[bilrost(3)]
         overlap_ms: u64,
         /// The caller.
+        #[bilrost(4)]
         by: Creator,
     },
     /// Changes the permissions on the given patterns. Grants for other patterns stay. Refuses:
@@ -231,60 +258,78 @@ pub enum KeyCommand {
     #[bilrost(tag(4), message)]
     Grant {
         /// The public half.
+        #[bilrost(1)]
         id: String,
         /// The new permissions on each pattern; 0 removes the grant.
+        #[bilrost(2)]
         grants: Vec<Grant>,
         /// The caller.
+        #[bilrost(3)]
         by: Creator,
     },
     /// Deletes a pair. Refuses: `KeyMissing`.
     #[bilrost(tag(5), message)]
     Revoke {
         /// The public half.
+        #[bilrost(1)]
         id: String,
     },
     /// Changes the name or the expiry. Refuses: `KeyInvalid`, `KeyMissing`.
     #[bilrost(tag(6), message)]
     Update {
         /// The public half.
+        #[bilrost(1)]
         id: String,
         /// The new name, if it changes.
+        #[bilrost(2)]
         name: Option<String>,
         /// The new expiry, if it changes. The time 0 removes it.
+        #[bilrost(3)]
         expires: Option<TimestampMs>,
         /// The caller.
+        #[bilrost(4)]
         by: Creator,
     },
     /// Records that these pairs were just used. Unknown ids are ignored.
     #[bilrost(tag(7), message)]
     RecordUse {
         /// Their public halves.
+        #[bilrost(1)]
         ids: Vec<String>,
         /// Those that were used with a former secret.
+        #[bilrost(2)]
         with_former: Vec<String>,
     },
     /// Creates a role. The other commands treat it as a pair. Refuses: `RoleInvalid`, and as `Create`.
     #[bilrost(tag(8), message)]
     CreateRole {
         /// `role/` and its name.
+        #[bilrost(1)]
         id: String,
         /// What signs its sessions.
+        #[bilrost(2)]
         secret: EncryptedSecret,
         /// Its permissions.
+        #[bilrost(3)]
         grants: Vec<Grant>,
         /// Who may assume it.
+        #[bilrost(4)]
         trust: Trust,
         /// The caller.
+        #[bilrost(5)]
         by: Creator,
     },
     /// Changes whom a role trusts. Refuses: `RoleInvalid`, `KeyMissing`.
     #[bilrost(tag(9), message)]
     SetTrust {
         /// `role/` and its name.
+        #[bilrost(1)]
         id: String,
         /// Who may assume it.
+        #[bilrost(2)]
         trust: Trust,
         /// The caller.
+        #[bilrost(3)]
         by: Creator,
     },
 }
@@ -355,12 +400,12 @@ impl KeyPairs {
         Ok(Self(pairs))
     }
 
-    /// Corrects the rotations of a wrong time, so that their former secrets do not stay valid.
+    /// Corrects the rotations that happened at a wrong time, so that their former secrets do not stay valid.
     pub(crate) fn set_time_back(&mut self, now: TimestampMs, set_back_ms: u64, rows: &mut Rows) {
         for pair in self.0.values_mut().filter(|pair| pair.rotated > now) {
             pair.rotated = now;
             for (_, until) in &mut pair.former {
-                until.0 = until.0.saturating_sub(set_back_ms);
+                *until = until.minus(set_back_ms);
             }
             rows.put(row_key(&pair.id), pair.to_bytes());
         }
@@ -383,6 +428,7 @@ impl KeyPairs {
         if self.0.len() >= MAX_KEY_PAIRS {
             return Err(KeyRefusal::TooManyKeys);
         }
+
         Ok(KeyPair { id, secret, grants, created: now, rotated: now, ..KeyPair::default() })
     }
 
@@ -414,6 +460,7 @@ impl KeyPairs {
                 if !secret.is_valid() {
                     return Err(KeyRefusal::KeyInvalid);
                 }
+
                 let mut pair = self.0.get(&id).cloned().ok_or(KeyRefusal::KeyMissing)?;
                 pair.rotate(now, secret, overlap_ms)?;
                 // Nobody gets the secret of a role.
@@ -429,12 +476,16 @@ impl KeyPairs {
                 pair
             }
             KeyCommand::Update { id, name, expires, by } => {
-                if !name.as_deref().is_none_or(is_key_name) {
+                if name.as_deref().is_some_and(|name| !is_key_name(name)) {
                     return Err(KeyRefusal::KeyInvalid);
                 }
+
                 let mut pair = self.0.get(&id).cloned().ok_or(KeyRefusal::KeyMissing)?;
                 pair.record_change(by);
-                let expires = expires.or(pair.expires).filter(|expires| expires.0 > 0);
+                let expires = match expires.or(pair.expires) {
+                    Some(TimestampMs(0)) => None,
+                    expires => expires,
+                };
                 KeyPair { name: name.unwrap_or(pair.name), expires, ..pair }
             }
             KeyCommand::SetTrust { id, trust, by } => {
@@ -465,6 +516,7 @@ impl KeyPairs {
                 return Ok(());
             }
         };
+
         rows.put(row_key(&pair.id), pair.to_bytes());
         self.0.insert(pair.id.clone(), pair);
         Ok(())
@@ -482,7 +534,8 @@ fn is_key_name(name: &str) -> bool {
 /// Whether `id` is a valid key id: `AKID`, then letters and digits.
 #[must_use]
 pub fn is_key_id(id: &str) -> bool {
-    let is_valid =
-        |rest: &str| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    id.len() <= MAX_KEY_ID_BYTES && id.strip_prefix(ID_PREFIX).is_some_and(is_valid)
+    let Some(rest) = id.strip_prefix(ID_PREFIX) else { return false };
+    id.len() <= MAX_KEY_ID_BYTES
+        && !rest.is_empty()
+        && rest.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }

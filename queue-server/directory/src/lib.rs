@@ -1,4 +1,4 @@
-//! The state machine of the directory, shard 0 of the queue server: which shard holds each queue
+//! The state machine of the directory, shard 0 of the queue server: which shard contains each queue
 //! and topic, the key pairs, the data keys and the quotas.
 //!
 //! Like the queue's state machine it uses no clock, randomness, I/O or floats. It takes the rules

@@ -1,4 +1,4 @@
-//! The directory: which shard holds a queue or topic, and which key pairs may use it.
+//! The directory: which shard contains a queue or topic, and which key pairs may use it.
 //! It runs in a shard of its own.
 //!
 //! Only the shard of a queue records whether the queue exists; the directory does not.
@@ -15,8 +15,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tercet_machine::{
-    Context, Key, Layout, LoadError, Machine, Resumption, RowSource, Rows, ShardId, StoreFailure,
-    Tagged, TimeEvent, TimestampMs, key_with_name, read_name, scan_kind,
+    Context, Count as _, Key, Layout, LoadError, Machine, RecordRejection, Resumption, RowSource,
+    Rows, ShardId, StoreFailure, Tagged, TimeEvent, TimestampMs, key_with_name, read_name,
+    scan_kind,
 };
 use tercet_queue_core::{
     FromDirectory, NameKind, QueueLocation, ToDirectory, is_queue_name, is_topic_name,
@@ -39,18 +40,23 @@ const DIRECTORY_ROW: u8 = 0x24;
 /// The row of a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 struct NameRow {
+    #[bilrost(1)]
     location: QueueLocation,
     /// The token of the first assignment. Lower revisions belong to an earlier queue with this name.
+    #[bilrost(2)]
     first_token: u64,
     /// The token of the latest assignment.
+    #[bilrost(3)]
     token: u64,
     /// When its shard is asked whether the name is unused.
+    #[bilrost(4)]
     check_at: Option<TimestampMs>,
     /// Quotas do not count the name before this time, because its queue was reported missing. A
     /// name that is still there then has a queue after all.
+    #[bilrost(5)]
     unused_until: TimestampMs,
     /// See [`DirectoryCommand::RequireTls`].
-    #[bilrost(encoding(varint))]
+    #[bilrost(tag(6), encoding(varint))]
     needs_tls: u8,
 }
 
@@ -60,10 +66,13 @@ impl Tagged for NameRow {}
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 struct DirectoryRow {
     /// The greatest token or revision that the directory has seen.
+    #[bilrost(1)]
     last_revision: u64,
     /// The shards that have had a name. Any of them may have a redirect.
+    #[bilrost(2)]
     shards: Vec<ShardId>,
     /// See [`DirectoryMachine::cluster_id`].
+    #[bilrost(3)]
     cluster_id: Option<u64>,
 }
 
@@ -75,15 +84,30 @@ pub struct DirectoryMachine {
     row: DirectoryRow,
     locations: Locations,
     /// The names by the time of their next check.
-    checks: BTreeSet<(TimestampMs, NameKind, String)>,
+    checks: BTreeSet<NameCheck>,
     /// The number of names in each shard that has any.
     counts: BTreeMap<ShardId, usize>,
-    /// An index for lookups that ignore the case. For each name with upper-case letters it holds
-    /// the kind, the name in lower case, and the name itself.
-    mixed_case: BTreeSet<(NameKind, String, String)>,
+    /// The names with upper-case letters, as an index for lookups that ignore the case.
+    mixed_case: BTreeSet<Spelling>,
     keys: KeyPairs,
     data_keys: WrappedKeys,
     quotas: Quotas,
+}
+
+/// When the shard of a name is asked whether the name is unused. Sorted by that time.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct NameCheck {
+    due: TimestampMs,
+    kind: NameKind,
+    name: String,
+}
+
+/// A name, sorted by its form in lower case.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Spelling {
+    kind: NameKind,
+    lower_case: String,
+    name: String,
 }
 
 /// The names in use. Each kind has a map of its own, so that a lookup needs no copy of the name.
@@ -109,7 +133,7 @@ impl Locations {
     }
 
     fn len(&self) -> usize {
-        self.queues.len().saturating_add(self.topics.len())
+        self.queues.len().plus(self.topics.len())
     }
 
     fn iter(&self) -> impl Iterator<Item = ((NameKind, &str), &NameRow)> {
@@ -120,7 +144,7 @@ impl Locations {
 }
 
 impl DirectoryMachine {
-    /// A random number that is drawn with the first name. It tells the messages of this cluster
+    /// A random number that is drawn with the first name. It distinguishes the messages of this cluster
     /// from those of others.
     #[must_use]
     pub const fn cluster_id(&self) -> Option<u64> {
@@ -179,11 +203,17 @@ impl DirectoryMachine {
     #[must_use]
     pub fn spellings(&self, kind: NameKind, name: &str) -> Vec<String> {
         let lower = name.to_ascii_lowercase();
-        let entries = self.mixed_case.range((kind, lower.clone(), String::new())..);
-        let mixed_case_names = entries
-            .take_while(|(entry_kind, entry_lower, _)| *entry_kind == kind && *entry_lower == lower)
-            .map(|(_, _, spelling)| spelling.clone());
-        mixed_case_names.chain(self.location_of(kind, &lower).map(|_| lower.clone())).collect()
+        let first = Spelling { kind, lower_case: lower.clone(), name: String::new() };
+        let mixed_case = self
+            .mixed_case
+            .range(first..)
+            .take_while(|entry| entry.kind == kind && entry.lower_case == lower);
+
+        let mut names: Vec<String> = mixed_case.map(|entry| entry.name.clone()).collect();
+        if self.location_of(kind, &lower).is_some() {
+            names.push(lower);
+        }
+        names
     }
 
     /// The key pair with this id.
@@ -244,64 +274,98 @@ impl DirectoryMachine {
             .map(|(_, row)| row)
     }
 
-    /// Whether the team of a new name would leave as many names free as it has.
+    /// Whether the team of a new name has fewer names than are free. So one team gets at most half of them.
     fn is_within_share(&self, name: &str) -> bool {
         let free = MAX_NAMES.saturating_sub(self.locations.len());
-        self.locations.len() < free
-            || self.teams().of(name).is_none_or(|team| {
-                let topics = self.matching(NameKind::Topic, team);
-                self.matching(NameKind::Queue, team).chain(topics).count() < free
-            })
+        // While the directory is less than half full, no team's names need to be counted.
+        if self.locations.len() < free {
+            return true;
+        }
+
+        let teams = self.teams();
+        let Some(team) = teams.of(name) else { return true };
+        let names =
+            self.matching(NameKind::Queue, team).chain(self.matching(NameKind::Topic, team));
+        names.count() < free
     }
 
+    /// Refuses: `NameInvalid`, `QuotaExceeded`, and as [`Self::choose_shard`].
     fn assign_location(
         &mut self,
-        &Context { now, seed, .. }: &Context,
+        context: &Context,
         command: &AssignLocation,
         rows: &mut Rows,
     ) -> Result<Assignment, DirectoryRefusal> {
-        let is_valid = if command.kind == NameKind::Topic { is_topic_name } else { is_queue_name };
-        if !is_valid(&command.name) {
+        let now = context.now;
+        let is_valid = match command.kind {
+            NameKind::Queue => is_queue_name(&command.name),
+            NameKind::Topic => is_topic_name(&command.name),
+        };
+        if !is_valid {
             return Err(DirectoryRefusal::NameInvalid);
         }
-        let token = self.row.last_revision.saturating_add(1).max(now.0);
+
         let assigned = self.name(command.kind, &command.name);
+        let is_counted = assigned.is_some_and(|row| row.unused_until <= now);
         if command.kind == NameKind::Queue
-            && assigned.is_none_or(|row| now < row.unused_until)
+            && !is_counted
             && self.exhausted_quota(&command.name, now).is_some()
         {
             return Err(DirectoryRefusal::QuotaExceeded);
         }
-        let (location, first_token) = match assigned {
-            Some(row) => (row.location, row.first_token),
-            None => (QueueLocation { shard: self.choose_shard(command)?, revision: token }, token),
-        };
-        self.row.cluster_id.get_or_insert(seed);
-        self.observe(location.shard, token, rows);
+
+        let token = self.next_token(now);
         let check_at = Some(now.plus(NAME_CHECK_DELAY_MS));
-        let needs_tls = assigned.map_or(0, |row| row.needs_tls);
-        let row = NameRow {
-            location,
-            first_token,
-            token,
-            check_at,
-            unused_until: TimestampMs(0),
-            needs_tls,
+        let unused_until = TimestampMs(0);
+        let row = match assigned {
+            Some(row) => NameRow { token, check_at, unused_until, ..row },
+            None => {
+                let location =
+                    QueueLocation { shard: self.choose_shard(command)?, revision: token };
+                NameRow {
+                    location,
+                    first_token: token,
+                    token,
+                    check_at,
+                    unused_until,
+                    needs_tls: 0,
+                }
+            }
         };
+
+        self.row.cluster_id.get_or_insert(context.seed);
+        self.observe(row.location.shard, token, rows);
         self.put_name(command.kind, &command.name, row, rows);
-        Ok(Assignment { location, token })
+        Ok(Assignment { location: row.location, token })
     }
 
+    /// The next value of the Lamport clock for tokens and revisions.
+    fn next_token(&self, now: TimestampMs) -> u64 {
+        self.row.last_revision.saturating_add(1).max(now.0)
+    }
+
+    /// The shard for a new name. Refuses: `NoShard`, `DirectoryFull`, `ShareExceeded`.
     fn choose_shard(&self, command: &AssignLocation) -> Result<ShardId, DirectoryRefusal> {
-        let load = |shard: &&ShardId| (self.counts.get(*shard).copied().unwrap_or(0), shard.0);
-        let emptiest_shard = || command.shards.iter().min_by_key(load).copied();
-        let colocate_with = self.location(&command.colocate_with).map(|location| location.shard);
-        let colocate_with = colocate_with.filter(|shard| command.shards.contains(shard));
-        let shard = colocate_with.or_else(emptiest_shard).ok_or(DirectoryRefusal::NoShard)?;
+        let shard = match self.location(&command.colocate_with) {
+            Some(related) if command.shards.contains(&related.shard) => related.shard,
+            _ => self.emptiest_shard(&command.shards).ok_or(DirectoryRefusal::NoShard)?,
+        };
+
         if self.is_full() {
             return Err(DirectoryRefusal::DirectoryFull);
         }
-        self.is_within_share(&command.name).then_some(shard).ok_or(DirectoryRefusal::ShareExceeded)
+        if !self.is_within_share(&command.name) {
+            return Err(DirectoryRefusal::ShareExceeded);
+        }
+        Ok(shard)
+    }
+
+    /// The lowest of `shards` among those with the fewest names.
+    fn emptiest_shard(&self, shards: &[ShardId]) -> Option<ShardId> {
+        shards
+            .iter()
+            .copied()
+            .min_by_key(|shard| (self.counts.get(shard).copied().unwrap_or(0), *shard))
     }
 
     /// Records that a shard has a name with this token or revision.
@@ -322,30 +386,43 @@ impl DirectoryMachine {
     fn insert(&mut self, kind: NameKind, name: String, row: NameRow) {
         let lower = name.to_ascii_lowercase();
         if lower != name {
-            self.mixed_case.insert((kind, lower, name.clone()));
+            self.mixed_case.insert(Spelling { kind, lower_case: lower, name: name.clone() });
         }
-        self.checks.extend(row.check_at.map(|at| (at, kind, name.clone())));
-        let count = self.counts.entry(row.location.shard).or_default();
-        *count = count.saturating_add(1);
+        if let Some(due) = row.check_at {
+            self.checks.insert(NameCheck { due, kind, name: name.clone() });
+        }
+
+        self.counts.entry(row.location.shard).or_default().increase(1);
         self.locations.of_mut(kind).insert(name, row);
     }
 
     fn remove(&mut self, kind: NameKind, name: &str) {
         let Some(row) = self.locations.of_mut(kind).remove(name) else { return };
-        self.mixed_case.remove(&(kind, name.to_ascii_lowercase(), name.to_owned()));
-        if let Some(at) = row.check_at {
-            self.checks.remove(&(at, kind, name.to_owned()));
+
+        self.mixed_case.remove(&Spelling {
+            kind,
+            lower_case: name.to_ascii_lowercase(),
+            name: name.to_owned(),
+        });
+        if let Some(due) = row.check_at {
+            self.checks.remove(&NameCheck { due, kind, name: name.to_owned() });
         }
-        let shard = row.location.shard;
-        if let Some(count @ 2..) = self.counts.remove(&shard) {
-            self.counts.insert(shard, count.saturating_sub(1));
+
+        if let Some(count) = self.counts.get_mut(&row.location.shard) {
+            count.decrease(1);
+            if *count == 0 {
+                self.counts.remove(&row.location.shard);
+            }
         }
     }
 
     /// Asks the shards about the names that are due.
     fn tick(&mut self, now: TimestampMs, rows: &mut Rows) {
-        let due = self.checks.iter().take_while(|(at, ..)| *at <= now).take(MAX_TICK_NAME_CHECKS);
-        for (_, kind, name) in due.cloned().collect::<Vec<_>>() {
+        let due =
+            self.checks.iter().take_while(|check| check.due <= now).take(MAX_TICK_NAME_CHECKS);
+        let due: Vec<NameCheck> = due.cloned().collect();
+
+        for NameCheck { kind, name, .. } in due {
             let Some(row) = self.name(kind, &name) else { continue };
             self.put_name(kind, &name, NameRow { check_at: None, ..row }, rows);
             FromDirectory::Check { kind, name, token: row.token }.post(row.location.shard, rows);
@@ -359,16 +436,17 @@ impl DirectoryMachine {
         }
     }
 
-    /// Makes no name wait for a time that was computed from a wrong one.
+    /// After the time was set back, caps the deadlines that were computed from the wrong time.
     fn set_checks_back(&mut self, now: TimestampMs, rows: &mut Rows) {
         let latest = now.plus(2 * NAME_CHECK_DELAY_MS);
         let misdated = self
             .locations
             .iter()
             .filter(|(_, row)| row.check_at > Some(latest) || row.unused_until > latest);
-        for ((kind, name), row) in
-            misdated.map(|((kind, name), row)| ((kind, name.to_owned()), *row)).collect::<Vec<_>>()
-        {
+        let misdated: Vec<_> =
+            misdated.map(|((kind, name), row)| (kind, name.to_owned(), *row)).collect();
+
+        for (kind, name, row) in misdated {
             let check_at = row.check_at.map(|time| time.min(latest));
             let unused_until = row.unused_until.min(latest);
             self.put_name(kind, &name, NameRow { check_at, unused_until, ..row }, rows);
@@ -382,6 +460,7 @@ impl DirectoryMachine {
         }
     }
 
+    /// Updates the location of a queue, unless a later migration was reported already.
     fn record_migration(
         &mut self,
         now: TimestampMs,
@@ -390,12 +469,13 @@ impl DirectoryMachine {
         rows: &mut Rows,
     ) {
         self.observe(location.shard, location.revision, rows);
+
         match self.name(NameKind::Queue, name) {
             Some(row) if row.location.revision < location.revision => {
                 self.put_name(NameKind::Queue, name, NameRow { location, ..row }, rows);
             }
             Some(row) if row.first_token <= location.revision => {}
-            // The queue has moved on, and its name was freed before this report arrived. The shard
+            // The queue has migrated again, and its name was freed before this report arrived. The shard
             // may have been unknown then, and its redirect may have failed a check since.
             row => {
                 let revision = row.map_or(self.row.last_revision, |row| row.first_token);
@@ -411,12 +491,14 @@ impl DirectoryMachine {
     fn record_existing(
         &mut self,
         now: TimestampMs,
-        (kind, name): (NameKind, &str),
+        kind: NameKind,
+        name: &str,
         location: QueueLocation,
         asked: u64,
         rows: &mut Rows,
     ) {
         self.observe(location.shard, location.revision, rows);
+
         let Some(row) = self.name(kind, name) else {
             let row = NameRow {
                 location,
@@ -428,6 +510,7 @@ impl DirectoryMachine {
             };
             return self.put_name(kind, name, row, rows);
         };
+
         if row.location.shard == location.shard {
             return;
         }
@@ -437,6 +520,7 @@ impl DirectoryMachine {
         } else {
             (row.location.shard, location.shard)
         };
+
         // If both shards have the queue, they merge the two.
         if kind == NameKind::Queue {
             FromDirectory::Located { name: name.to_owned(), shard }.post(other, rows);
@@ -446,7 +530,9 @@ impl DirectoryMachine {
     /// Asks a recovered shard about each of its names.
     fn check_shard(&mut self, now: TimestampMs, shard: ShardId, rows: &mut Rows) {
         let names = self.locations.iter().filter(|(_, row)| row.location.shard == shard);
-        for (kind, name) in names.map(|((kind, it), _)| (kind, it.to_owned())).collect::<Vec<_>>() {
+        let names: Vec<_> = names.map(|((kind, name), _)| (kind, name.to_owned())).collect();
+
+        for (kind, name) in names {
             self.check_later(now, kind, &name, rows);
         }
     }
@@ -454,8 +540,11 @@ impl DirectoryMachine {
     fn free(&mut self, kind: NameKind, name: &str, row: NameRow, rows: &mut Rows) {
         rows.delete(name_key(kind, name));
         self.remove(kind, name);
+
+        // Any other shard may have a redirect for a queue.
         if kind == NameKind::Queue {
-            let (token, revision) = (row.token, row.location.revision);
+            let token = row.token;
+            let revision = row.location.revision;
             for shard in self.row.shards.iter().filter(|shard| **shard != row.location.shard) {
                 FromDirectory::Freed { name: name.to_owned(), token, revision }.post(*shard, rows);
             }
@@ -473,19 +562,23 @@ impl Machine for DirectoryMachine {
     type Record = ToDirectory;
 
     const CAN_SET_TIME_BACK: bool = true;
-    const RUNS_TIMERS_WHILE_HELD: bool = true;
+    const RUNS_TIMERS_BEFORE_ACTIVATION: bool = true;
 
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
-        let keys = KeyPairs::load(rows)?;
-        let data_keys = WrappedKeys::load(rows)?;
-        let mut directory =
-            Self { keys, data_keys, quotas: Quotas::load(rows)?, ..Self::default() };
+        let mut directory = Self {
+            keys: KeyPairs::load(rows)?,
+            data_keys: WrappedKeys::load(rows)?,
+            quotas: Quotas::load(rows)?,
+            ..Self::default()
+        };
+
         for (kind, key_prefix) in [(NameKind::Queue, QUEUE_ROW), (NameKind::Topic, TOPIC_ROW)] {
             scan_kind(rows, key_prefix, &mut |key, value| {
                 directory.insert(kind, read_name(key)?, NameRow::from_bytes(value)?);
                 Ok(())
             })?;
         }
+
         scan_kind(rows, DIRECTORY_ROW, &mut |key, value| {
             directory.row = DirectoryRow::from_bytes(value)?;
             key.end()
@@ -504,6 +597,7 @@ impl Machine for DirectoryMachine {
         if let Err(refusal) = command.check_size() {
             return DirectoryReply::Done(Err(refusal));
         }
+
         match command {
             DirectoryCommand::SetQuota(quota) => DirectoryReply::Done(self.quotas.set(quota, rows)),
             DirectoryCommand::SetDataKeys(keys) => {
@@ -538,17 +632,20 @@ impl Machine for DirectoryMachine {
     fn save(&mut self, _rows: &mut Rows) {}
 
     fn handle_time_event(&mut self, context: &Context, event: TimeEvent, rows: &mut Rows) {
-        if let TimeEvent::Accepted { set_back_ms: set_back_ms @ 1.. } = event {
+        if let TimeEvent::Accepted { set_back_ms } = event
+            && set_back_ms > 0
+        {
             self.keys.set_time_back(context.now, set_back_ms, rows);
             self.set_checks_back(context.now, rows);
         }
     }
 
-    fn resume(&mut self, context: &Context, resumption: Resumption, rows: &mut Rows) {
+    fn continue_from_copy(&mut self, context: &Context, resumption: Resumption, rows: &mut Rows) {
         if !resumption.is_behind {
             return;
         }
-        let token = self.row.last_revision.saturating_add(1).max(context.now.0);
+
+        let token = self.next_token(context.now);
         for shard in (1..=resumption.shard_count).map(ShardId) {
             self.observe(shard, token, rows);
             FromDirectory::Recovered { token }.post(shard, rows);
@@ -561,7 +658,7 @@ impl Machine for DirectoryMachine {
         source: ShardId,
         record: ToDirectory,
         rows: &mut Rows,
-    ) -> Result<(), String> {
+    ) -> Result<(), RecordRejection> {
         match record {
             ToDirectory::Migrated { name, location } => {
                 self.record_migration(context.now, &name, location, rows);
@@ -569,20 +666,23 @@ impl Machine for DirectoryMachine {
             ToDirectory::Deleted { kind, name } => self.check_later(context.now, kind, &name, rows),
             ToDirectory::Unused { kind, name, token } => {
                 // After a later assignment, the queue or topic may have been created.
-                let is_latest = |row: &NameRow| row.token == token && row.location.shard == source;
-                if let Some(row) = self.name(kind, &name).filter(is_latest) {
+                if let Some(row) = self.name(kind, &name)
+                    && row.token == token
+                    && row.location.shard == source
+                {
                     self.free(kind, &name, row, rows);
                 }
             }
             ToDirectory::Recovered {} => self.check_shard(context.now, source, rows),
             ToDirectory::Exists { kind, name, revision, asked } => {
                 let location = QueueLocation { shard: source, revision };
-                self.record_existing(context.now, (kind, &name), location, asked, rows);
+                self.record_existing(context.now, kind, &name, location, asked, rows);
             }
             ToDirectory::Locate { name } => {
-                let shard = self.location(&name).map(|location| location.shard);
-                if let Some(shard) = shard.filter(|shard| *shard != source) {
-                    FromDirectory::Located { name, shard }.post(source, rows);
+                if let Some(location) = self.location(&name)
+                    && location.shard != source
+                {
+                    FromDirectory::Located { name, shard: location.shard }.post(source, rows);
                 }
             }
         }
@@ -594,6 +694,7 @@ impl Machine for DirectoryMachine {
         _rows: &dyn RowSource,
         now: TimestampMs,
     ) -> Result<Option<DirectoryCommand>, StoreFailure> {
-        Ok(self.checks.first().filter(|(at, ..)| *at <= now).map(|_| DirectoryCommand::Tick))
+        let is_due = self.checks.first().is_some_and(|check| check.due <= now);
+        Ok(if is_due { Some(DirectoryCommand::Tick) } else { None })
     }
 }

@@ -18,15 +18,19 @@ const ROW: u8 = 0x25;
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct Quota {
     /// A name, or a prefix followed by `*`.
+    #[bilrost(1)]
     pub pattern: String,
     /// Queues.
+    #[bilrost(2)]
     pub max_queues: Option<u64>,
     /// Bytes of the stored messages, each with [`tercet_queue_core::limits::MESSAGE_OVERHEAD_BYTES`].
+    #[bilrost(3)]
     pub max_stored_bytes: Option<u64>,
     /// Messages that are sent or published in a second.
+    #[bilrost(4)]
     pub max_sends_per_s: Option<u64>,
     /// The hosts and networks to which its subscriptions may push. The server interprets them.
-    #[bilrost(encoding(packed))]
+    #[bilrost(tag(5), encoding(packed))]
     pub push_to: Option<Vec<String>>,
 }
 
@@ -51,19 +55,21 @@ impl Quotas {
         self.0.values()
     }
 
+    /// Creates or replaces a quota. Refuses: `QuotaInvalid`.
     pub(crate) fn set(&mut self, quota: Quota, rows: &mut Rows) -> Result<(), DirectoryRefusal> {
-        let has_room = self.0.len() < MAX_QUOTAS || self.0.contains_key(&quota.pattern);
-        if !is_pattern(&quota.pattern)
-            || !has_room
-            || quota.push_to.as_ref().is_some_and(|list| list.len() > MAX_PUSH_DESTINATIONS)
-        {
+        let is_one_too_many = self.0.len() >= MAX_QUOTAS && !self.0.contains_key(&quota.pattern);
+        let has_too_many_destinations =
+            quota.push_to.as_ref().is_some_and(|list| list.len() > MAX_PUSH_DESTINATIONS);
+        if !is_pattern(&quota.pattern) || is_one_too_many || has_too_many_destinations {
             return Err(DirectoryRefusal::QuotaInvalid);
         }
+
         rows.put(key_with_name(ROW, &quota.pattern), quota.to_bytes());
         self.0.insert(quota.pattern.clone(), quota);
         Ok(())
     }
 
+    /// Refuses: `QuotaMissing`.
     pub(crate) fn delete(
         &mut self,
         pattern: &str,

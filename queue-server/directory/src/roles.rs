@@ -10,14 +10,19 @@ pub const ROLE_PREFIX: &str = "role/";
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct Trust {
     /// Their claim `iss`.
+    #[bilrost(1)]
     pub issuer: String,
     /// One of the values of their claim `aud`.
+    #[bilrost(2)]
     pub audience: String,
     /// The claim that names the subject, such as `sub`, `email` or `groups`.
+    #[bilrost(3)]
     pub claim: String,
     /// A value of that claim. One `*` in it stands for any text.
+    #[bilrost(4)]
     pub subject: String,
     /// The longest session. Units: seconds.
+    #[bilrost(5)]
     pub max_session_s: u32,
 }
 
@@ -25,10 +30,9 @@ impl Trust {
     /// Whether a role can have it.
     #[must_use]
     pub fn is_valid(&self) -> bool {
-        let is_text = |text: &&String| {
-            (1..=MAX_TRUST_TEXT_BYTES).contains(&text.len()) && !text.contains(char::is_control)
-        };
-        [&self.issuer, &self.audience, &self.claim, &self.subject].iter().all(is_text)
+        [&self.issuer, &self.audience, &self.claim, &self.subject]
+            .iter()
+            .all(|text| is_trust_text(text))
             && self.subject.matches('*').count() <= 1
             && (MIN_SESSION_S..=MAX_SESSION_S).contains(&self.max_session_s)
     }
@@ -59,12 +63,15 @@ impl Trust {
     }
 }
 
+fn is_trust_text(text: &str) -> bool {
+    (1..=MAX_TRUST_TEXT_BYTES).contains(&text.len()) && !text.contains(char::is_control)
+}
+
 /// Whether `id` is `role/` and a name that IAM would accept.
 pub(crate) fn is_role_id(id: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"+=,.@_-".contains(&byte);
-    id.strip_prefix(ROLE_PREFIX).is_some_and(|name| {
-        (1..=MAX_ROLE_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_allowed)
-    })
+    let Some(name) = id.strip_prefix(ROLE_PREFIX) else { return false };
+    (1..=MAX_ROLE_NAME_BYTES).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+=,.@_-".contains(&byte))
 }
 
 #[cfg(test)]

@@ -13,10 +13,14 @@ impl<'a> FromIterator<&'a str> for Teams {
         // `*` sorts before all characters of a name, so a pattern precedes those that it contains.
         let sorted: BTreeSet<&str> =
             patterns.into_iter().filter(|pattern| *pattern != "*").collect();
+
         let mut teams = Self::default();
         for pattern in sorted {
-            let contains = |team: &String| team.ends_with('*') && matches_pattern(team, pattern);
-            if !teams.0.last().is_some_and(contains) {
+            let is_contained = teams
+                .0
+                .last()
+                .is_some_and(|team| team.ends_with('*') && matches_pattern(team, pattern));
+            if !is_contained {
                 teams.0.insert(pattern.to_owned());
             }
         }
@@ -37,9 +41,10 @@ impl Teams {
         if self.is_empty() {
             return None;
         }
+
         let end = format!("{}*", owner_of(name));
         let candidate = self.0.range(..=end).next_back()?;
-        matches_pattern(candidate, name).then_some(candidate)
+        if matches_pattern(candidate, name) { Some(candidate) } else { None }
     }
 
     /// Whether `pattern` is a team.

@@ -53,13 +53,13 @@ impl ApiBudgets {
     /// Takes a key pair's whole share of the request budget.
     #[cfg(test)]
     pub(super) fn exhaust_requests(&self, key_id: &str) -> BudgetPermit {
-        self.requests.of(key_id).hold(KEY_SHARE_BYTES).expect("the share is unused")
+        self.requests.of(key_id).try_reserve(KEY_SHARE_BYTES).expect("the share is unused")
     }
 
     /// Takes a key pair's whole share of the response budget.
     #[cfg(test)]
     pub(super) fn exhaust_responses(&self, key_id: &str) -> BudgetPermit {
-        self.responses.of(key_id).hold(KEY_SHARE_BYTES).expect("the share is unused")
+        self.responses.of(key_id).try_reserve(KEY_SHARE_BYTES).expect("the share is unused")
     }
 }
 
@@ -87,7 +87,9 @@ pub(super) fn message_error_status(error: BodyError) -> Status {
 /// Reserves memory for a response before a gRPC call begins. If the budget is exhausted, the
 /// call fails as not applied.
 pub(super) fn reserve_response(responses: &Budget, bytes: usize) -> Result<BudgetPermit, Status> {
-    responses.hold(bytes).ok_or_else(|| retry_later("too many responses are unread; retry later"))
+    responses
+        .try_reserve(bytes)
+        .ok_or_else(|| retry_later("too many responses are unread; retry later"))
 }
 
 #[cfg(test)]
@@ -100,14 +102,14 @@ mod tests {
     #[test]
     fn callers_without_a_key_pair_may_use_the_whole_budget() {
         let (budgets, caller) = (ApiBudgets::new(), Caller::keyless("dev", Origin::LOCAL));
-        assert!(budgets.requests(&caller).hold(REQUEST_BUDGET_BYTES).is_some());
-        assert!(budgets.responses(&caller).hold(RESPONSE_BUDGET_BYTES).is_some());
+        assert!(budgets.requests(&caller).try_reserve(REQUEST_BUDGET_BYTES).is_some());
+        assert!(budgets.responses(&caller).try_reserve(RESPONSE_BUDGET_BYTES).is_some());
     }
 
     #[test]
     fn a_call_is_refused_without_memory_for_its_response() {
         let budget = Budget::new(100);
-        let permit = budget.hold(60);
+        let permit = budget.try_reserve(60);
         assert!(reserve_response(&budget, 40).is_ok());
         let Err(refused) = reserve_response(&budget, 41) else { panic!("the budget is exceeded") };
         for refused in [

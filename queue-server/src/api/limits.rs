@@ -40,8 +40,9 @@ pub(crate) const GRPC_TIMEOUTS: ConnectionTimeouts = ConnectionTimeouts {
 };
 /// gRPC: interval of keep-alive pings.
 pub(crate) const GRPC_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// gRPC: time for the answer. On a slow network a ping waits behind large replies. With the interval
-/// it equals the default lease, so that the stream of a dead consumer takes no message twice.
+/// gRPC: timeout for the answer to a ping. On a slow network a ping waits behind large replies. The interval
+/// plus this timeout equals the default lease, so the stream of a dead consumer is closed before it can receive
+/// the same message again.
 pub(crate) const GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// gRPC: the timeout at the public address. A worker in Node.js answers no ping while it computes.
 pub(crate) const PUBLIC_GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -59,7 +60,7 @@ pub(crate) const GRPC_CALL_TIMEOUT: Duration = Duration::from_secs(45);
 pub(crate) const GRPC_BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// gRPC: memory of the health checks of one connection, which need no key pair.
 pub(crate) const MAX_GRPC_ANONYMOUS_BYTES_PER_CONNECTION: usize = 256 * 1024;
-/// gRPC: what the HTTP/2 stream of a call counts besides its messages.
+/// gRPC: the memory that is charged for the HTTP/2 stream of a call, besides its messages.
 pub(crate) const GRPC_CALL_BYTES: usize = 4 * 1024;
 /// gRPC: the same for `Exchange` and `Consume`.
 pub(crate) const GRPC_STREAM_BYTES: usize = 16 * 1024;

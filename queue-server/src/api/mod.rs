@@ -17,7 +17,7 @@ pub(crate) use cmq_http::CmqHttp;
 pub(crate) use cmq_tcp::serve_tcp;
 pub(crate) use console::Console;
 pub(crate) use dispatch::HttpApi;
-pub(crate) use grpc::{Audience, CallAuthentication, serve_grpc};
+pub(crate) use grpc::{Audience, CallAuthentication, GrpcServerError, serve_grpc};
 pub(crate) use http::{Guard, http_router};
 pub(crate) use limits::MAX_CONNECTIONS;
 pub(crate) use sqs::{Chaos, Sqs};

@@ -9,6 +9,7 @@
 //! Each answers with the server's time, as `{"now": "2027-01-31T09:00:00.000Z"}`, or with
 //! `{"error": "…"}`. They run one at a time.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -23,12 +24,13 @@ use tercet_proto::controls::parse_duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
+use super::PrepareError;
 use crate::api::Chaos;
 use crate::service::{self, QueueService};
 
 /// The real time that one advance may take.
 const ADVANCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How far the clock can be ahead in all: 100 years.
+/// How far the clock can be ahead in total: 100 years.
 const MAX_ADVANCE_MS: u64 = 36_500 * 86_400_000;
 
 type Answer = (StatusCode, Json<Value>);
@@ -61,7 +63,7 @@ impl Controls {
     pub(super) async fn serve(
         mut self,
         service: &QueueService,
-        prepare: impl AsyncFn() -> Result<(), String>,
+        prepare: impl AsyncFn() -> Result<(), PrepareError>,
     ) {
         while let Some((control, mut reply)) = self.requests.recv().await {
             let result = match control {
@@ -73,36 +75,43 @@ impl Controls {
                 },
                 Control::Reset => service.resets().run(self.reset(service, &prepare)).await,
             };
-            let answer = result.map(|()| (StatusCode::OK, Json(json!({"now": now(service)}))));
-            let _ = reply.send(answer.unwrap_or_else(|error| error));
+
+            let answer = match result {
+                Ok(()) => (StatusCode::OK, Json(json!({"now": now(service)}))),
+                Err(failure) => failure,
+            };
+            let _ = reply.send(answer);
         }
     }
 
     async fn reset(
         &self,
         service: &QueueService,
-        prepare: impl AsyncFn() -> Result<(), String>,
+        prepare: impl AsyncFn() -> Result<(), PrepareError>,
     ) -> Result<(), Answer> {
-        let failed = |reason: String| error(StatusCode::INTERNAL_SERVER_ERROR, &reason);
-        service::reset(service).await.map_err(|reason| failed(reason.to_string()))?;
-        self.chaos.iter().for_each(|chaos| chaos.restart());
-        prepare().await.map_err(failed)
+        service::reset(service).await.map_err(internal_error)?;
+        if let Some(chaos) = &self.chaos {
+            chaos.restart();
+        }
+        prepare().await.map_err(internal_error)
     }
 }
 
 async fn advance(service: &QueueService, by: Duration) -> Result<(), Answer> {
-    let room_ms = MAX_ADVANCE_MS.saturating_sub(service.node().replica().clock().advance_ms());
-    let by_ms = u64::try_from(by.as_millis()).ok().filter(|by_ms| *by_ms <= room_ms);
-    let too_far = || error(StatusCode::BAD_REQUEST, "the clock can be at most 100 years ahead");
-    let advanced = service::advance_clock(service, by_ms.ok_or_else(too_far)?);
-    timeout(ADVANCE_TIMEOUT, advanced).await.map_err(|_| {
+    let left_ms = MAX_ADVANCE_MS.saturating_sub(service.node().replica().clock().advance_ms());
+    let by_ms = u64::try_from(by.as_millis()).unwrap_or(u64::MAX);
+    if by_ms > left_ms {
+        return Err(error(StatusCode::BAD_REQUEST, "the clock can be at most 100 years ahead"));
+    }
+
+    timeout(ADVANCE_TIMEOUT, service::advance_clock(service, by_ms)).await.map_err(|_| {
         let reason = format!(
             "the clock has only reached {} within a minute: too much was due on the way, such as \
              the runs of a frequent schedule or the retries for a missing or full queue, or an HTTP \
              subscriber or a worker is slow",
             now(service)
         );
-        error(StatusCode::UNPROCESSABLE_ENTITY, &reason)
+error(StatusCode::UNPROCESSABLE_ENTITY, reason)
     })
 }
 
@@ -111,8 +120,12 @@ fn now(service: &QueueService) -> String {
     humantime::format_rfc3339_millis(time).to_string()
 }
 
-fn error(status: StatusCode, reason: &str) -> Answer {
-    (status, Json(json!({"error": reason})))
+fn error(status: StatusCode, reason: impl Display) -> Answer {
+    (status, Json(json!({"error": reason.to_string()})))
+}
+
+fn internal_error(reason: impl Display) -> Answer {
+    error(StatusCode::INTERNAL_SERVER_ERROR, reason)
 }
 
 #[derive(Deserialize)]
@@ -124,10 +137,13 @@ async fn submit_advance(
     State(sender): State<Sender>,
     query: Result<Query<AdvanceQuery>, QueryRejection>,
 ) -> Answer {
-    let query = query.map_err(|_| "give a duration, such as ?by=3d".to_owned());
-    match query.and_then(|query| parse_duration(&query.by)) {
+    let Ok(query) = query else {
+        return error(StatusCode::BAD_REQUEST, "give a duration, such as ?by=3d");
+    };
+
+    match parse_duration(&query.by) {
         Ok(by) => submit(sender, Control::Advance(by)).await,
-        Err(reason) => error(StatusCode::BAD_REQUEST, &reason),
+        Err(reason) => error(StatusCode::BAD_REQUEST, reason),
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod controls;
 
+use std::error::Error;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -22,7 +23,7 @@ use self::controls::Controls;
 use crate::api::Chaos;
 use crate::config::Config;
 use crate::serve::{DevHooks, Listeners, RunError, io, serve};
-use crate::service::{self, Caller, LOCAL_KEY, Origin, QueueService};
+use crate::service::{self, Caller, DEV_CALLER, LOCAL_KEY, Origin, QueueService, ServiceError};
 
 /// A file system in memory that every Linux has.
 const MEMORY_DIR: &str = "/dev/shm";
@@ -39,9 +40,23 @@ const DEV_HTTP_PORT: u16 = 9324;
 const DEV_GRPC_PORT: u16 = 7101;
 const DEV_TCP_PORT: u16 = 7301;
 
-/// Prepares a test server that is ready, or has been reset. It gets the gRPC address, and may fail
-/// with a reason.
-pub type DevInit = Box<dyn Fn(String) -> LocalBoxFuture<'static, Result<(), String>>>;
+/// Prepares a test server that is ready, or has been reset. It gets the gRPC address. Its error is
+/// boxed, because the server does not know the crate that applies the definitions.
+pub type DevInit = Box<dyn Fn(String) -> LocalBoxFuture<'static, Result<(), Box<dyn Error>>>>;
+
+/// Why the queues and definitions of a test server cannot be created.
+#[derive(Debug, thiserror::Error)]
+enum PrepareError {
+    #[error("cannot create queue {name:?}: {cause}")]
+    Queue { name: String, cause: ServiceError },
+    /// [`DevInit`] has failed.
+    #[error("{0}")]
+    Init(Box<dyn Error>),
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("expected SCHEME://HOST[:PORT], or *")]
+struct InvalidOrigin;
 
 // A doc comment would replace the description of `tercet dev`.
 #[expect(missing_docs, reason = "see above")]
@@ -91,11 +106,16 @@ pub struct DevOptions {
 }
 
 /// Browsers send an origin without a path, and in lower case.
-fn parse_origin(text: &str) -> Result<String, &'static str> {
+fn parse_origin(text: &str) -> Result<String, InvalidOrigin> {
     let origin = text.trim_end_matches('/').to_ascii_lowercase();
-    let is_host = |(_, host): (&str, &str)| host.parse::<http::uri::Authority>().is_ok();
-    let is_valid = origin == "*" || origin.split_once("://").is_some_and(is_host);
-    is_valid.then_some(origin).ok_or("expected SCHEME://HOST[:PORT], or *")
+    if origin == "*" {
+        return Ok(origin);
+    }
+
+    match origin.split_once("://") {
+        Some((_, host)) if host.parse::<http::uri::Authority>().is_ok() => Ok(origin),
+        _ => Err(InvalidOrigin),
+    }
 }
 
 impl DevOptions {
@@ -104,10 +124,12 @@ impl DevOptions {
         given.unwrap_or(if self.port == 0 { 0 } else { default })
     }
 
+    /// Binds a port, and returns it, because 0 chooses a free one. `flag` is named if it is in use.
     fn listen(&self, flag: &str, port: u16) -> Result<(TcpListener, u16), RunError> {
         let address = SocketAddr::new(self.host, port);
         let bound = tercet_net::listen(address);
         let bound = bound.and_then(|listener| Ok((listener.local_addr()?.port(), listener)));
+
         match bound {
             Ok((port, listener)) => Ok((listener, port)),
             Err(error) if error.kind() == ErrorKind::AddrInUse => Err(RunError::Config(format!(
@@ -120,18 +142,23 @@ impl DevOptions {
 
     /// The address of a port for clients.
     fn advertised(&self, port: u16) -> String {
-        let default =
-            if self.host.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.host };
-        match self.advertise.as_deref().map(|host| host.parse().map_err(|_| host)) {
-            None => SocketAddr::new(default, port).to_string(),
-            Some(Ok(ip)) => SocketAddr::new(ip, port).to_string(),
-            Some(Err(name)) => format!("{name}:{port}"),
+        let Some(host) = &self.advertise else {
+            let ip =
+                if self.host.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.host };
+            return SocketAddr::new(ip, port).to_string();
+        };
+
+        match host.parse() {
+            Ok(ip) => SocketAddr::new(ip, port).to_string(),
+            Err(_) => format!("{host}:{port}"),
         }
     }
 }
 
-/// The image runs the test server by default. A container that has the settings of a node, but lacks its
-/// command, would look like that node, and keep its messages in memory.
+/// Refuses to start if the environment has the settings of a real node.
+///
+/// The container image runs the test server by default. A container that has a node's settings, but lacks the
+/// command `server`, would look like that node, and keep its messages only in memory.
 fn refuse_server_settings(options: &DevOptions) -> Result<(), RunError> {
     let settings = ["CONFIG", "DATA", "NODE", "MEMBER", "TLS", "CLUSTER_KEY", "OPERATOR_KEY"];
     let mut variables = settings.iter().map(|name| format!("TERCET_{name}"));
@@ -147,23 +174,31 @@ fn refuse_server_settings(options: &DevOptions) -> Result<(), RunError> {
 /// Runs the test server until SIGINT or SIGTERM.
 pub(crate) async fn run(options: DevOptions, init: DevInit) -> Result<(), RunError> {
     refuse_server_settings(&options)?;
+
     // Registered before the temporary directory exists, so that an early signal removes it too.
     let mut interrupt = signal(SignalKind::interrupt()).map_err(io("signal handler"))?;
     let mut terminate = signal(SignalKind::terminate()).map_err(io("signal handler"))?;
-    // With `--grpc-port 0`, a restart on the same data listens on its earlier port again.
+
     let stored = options.data.as_ref().and_then(|data| stored_address(data));
-    let stored_port = stored.as_ref().and_then(|address| address.rsplit_once(':')?.1.parse().ok());
-    let grpc_port = options.other_port(options.grpc_port, DEV_GRPC_PORT);
-    let grpc_port = stored_port.filter(|_| grpc_port == 0).unwrap_or(grpc_port);
+    let mut grpc_port = options.other_port(options.grpc_port, DEV_GRPC_PORT);
+    // With `--grpc-port 0`, a restart on the same data listens on its earlier port again.
+    if grpc_port == 0
+        && let Some(stored_port) = stored.as_deref().and_then(port_of)
+    {
+        grpc_port = stored_port;
+    }
+
     let (http, http_port) = options.listen("--port", options.port)?;
     let (grpc, grpc_port) = options.listen("--grpc-port", grpc_port)?;
     let (tcp, tcp_port) =
         options.listen("--tcp-port", options.other_port(options.tcp_port, DEV_TCP_PORT))?;
+
     let addresses = Addresses {
         http: format!("http://{}", options.advertised(http_port)),
         grpc: options.advertised(grpc_port),
         tcp: options.advertised(tcp_port),
     };
+
     let temporary;
     let data = if let Some(data) = &options.data {
         tercet_replica::check_format_version(data)?;
@@ -173,48 +208,44 @@ pub(crate) async fn run(options: DevOptions, init: DevInit) -> Result<(), RunErr
         temporary = TemporaryDir::create(&temporary_parent())?;
         &temporary.path
     };
-    let listen_address = |port| SocketAddr::new(options.host, port);
-    let flags = [
-        "server".to_owned(),
-        "--node=1".to_owned(),
-        format!("--data={}", data.display()),
-        format!("--member=1={}", addresses.grpc),
-        format!("--grpc={}", listen_address(grpc_port)),
-        format!("--http={}", listen_address(http_port)),
-        format!("--tcp={}", listen_address(tcp_port)),
-        format!("--tcp-route={}", addresses.tcp),
-        (if options.keys { "--local-key" } else { "--keyless" }).to_owned(),
-    ];
-    let fixed_flags = "--plain --push-allow=loopback --push-allow=private --replace-after-s=0 \
-                       --min-disk-free-bytes=134217728 --ignore=kms-key --ignore=deny-policy \
-                       --proxy=0.0.0.0/0 --proxy=::/0";
-    let flags = flags.iter().map(String::as_str).chain(fixed_flags.split_whitespace());
-    let config = Config::try_parse_from(flags);
-    let config = config.map_err(|error| RunError::Config(error.to_string()))?;
+
+    let config = node_config(
+        &options,
+        &addresses,
+        Ports { grpc: grpc_port, http: http_port, tcp: tcp_port },
+        data,
+    )?;
     if !options.host.is_loopback() {
         // Not in the log, which a filter can silence, and not on stdout, which programs parse.
         let _ = writeln!(std::io::stderr(), "{}", exposure_warning(&options));
     }
+
     let banner = banner(&options, &addresses, data);
-    let (queues, (open_http, http_opened)) = (options.queues.clone(), oneshot::channel());
+    let queues = options.queues.clone();
     let seed = options.chaos;
     let chaos = seed.map(|seed| Arc::new(Chaos::new(seed)));
     let (controls, routes) = Controls::new(chaos.clone());
+    let (open_http, http_opened) = oneshot::channel();
+
     let until_signal = move |service: QueueService| {
         async move {
-            seed.into_iter().for_each(|seed| service.make_duplicates(seed));
+            if let Some(seed) = seed {
+                service.make_duplicates(seed);
+            }
+
             let prepare = async || {
                 create_queues(&service, &queues).await?;
-                init(addresses.grpc.clone()).await
+                init(addresses.grpc.clone()).await.map_err(PrepareError::Init)
             };
             let start = async {
-                prepare().await.map_err(RunError::Config)?;
+                prepare().await.map_err(|error| RunError::Config(error.to_string()))?;
                 let _ = open_http.send(());
                 // The server keeps running if stdout is closed.
                 let _ = writeln!(std::io::stdout(), "{banner}");
                 controls.serve(&service, &prepare).await;
                 Ok(())
             };
+
             tokio::select! {
                 result = start => result,
                 _ = interrupt.recv() => Ok(()),
@@ -223,11 +254,46 @@ pub(crate) async fn run(options: DevOptions, init: DevInit) -> Result<(), RunErr
         }
         .boxed_local()
     };
-    let config =
-        Config { is_dev: true, shutdown_delay_ms: 0, cors: options.cors.clone(), ..config };
+
     let hooks = DevHooks { http_opened: Some(http_opened), routes, chaos };
     let listeners = Listeners { grpc, public_grpc: None, http, tcp: Some(tcp) };
     serve(config, listeners, hooks, Box::new(until_signal)).await
+}
+
+/// The configuration of the test server's node. It is parsed from flags, so that it gets all defaults.
+fn node_config(
+    options: &DevOptions,
+    addresses: &Addresses,
+    ports: Ports,
+    data: &Path,
+) -> Result<Config, RunError> {
+    let flags = [
+        "server".to_owned(),
+        "--node=1".to_owned(),
+        format!("--data={}", data.display()),
+        format!("--member=1={}", addresses.grpc),
+        format!("--grpc={}", SocketAddr::new(options.host, ports.grpc)),
+        format!("--http={}", SocketAddr::new(options.host, ports.http)),
+        format!("--tcp={}", SocketAddr::new(options.host, ports.tcp)),
+        format!("--tcp-route={}", addresses.tcp),
+        (if options.keys { "--local-key" } else { "--keyless" }).to_owned(),
+    ];
+    let fixed_flags = "--plain --push-allow=loopback --push-allow=private --replace-after-s=0 \
+                       --min-disk-free-bytes=134217728 --ignore=kms-key --ignore=deny-policy \
+                       --proxy=0.0.0.0/0 --proxy=::/0";
+
+    let flags = flags.iter().map(String::as_str).chain(fixed_flags.split_whitespace());
+    let config =
+        Config::try_parse_from(flags).map_err(|error| RunError::Config(error.to_string()))?;
+    Ok(Config { is_dev: true, shutdown_delay_ms: 0, cors: options.cors.clone(), ..config })
+}
+
+/// The ports that were bound.
+#[derive(Clone, Copy)]
+struct Ports {
+    grpc: u16,
+    http: u16,
+    tcp: u16,
 }
 
 /// The addresses for clients.
@@ -243,6 +309,7 @@ fn exposure_warning(options: &DevOptions) -> String {
     let host = options.host;
     let keys = if options.keys { "a published key" } else { "any key" };
     let data = if options.data.is_some() { "not replicated" } else { "lost when it stops" };
+
     format!(
         "{rule}\n\
          WARNING: THIS IS A TEST SERVER. DO NOT USE IT IN PRODUCTION.\n\
@@ -262,6 +329,7 @@ fn banner(options: &DevOptions, addresses: &Addresses, data: &Path) -> String {
         let fields = json!({ "http": http, "grpc": grpc, "tcp": tcp, "data": data });
         return format!(r#"{{"about":"{purpose}",{}"#, fields.to_string().trim_start_matches('{'));
     }
+
     let (id, secret) = LOCAL_KEY;
     let keys = if options.keys {
         format!("checked; id {id} with secret {secret} has all permissions")
@@ -273,6 +341,7 @@ fn banner(options: &DevOptions, addresses: &Addresses, data: &Path) -> String {
         None if data.starts_with(MEMORY_DIR) => "in memory, deleted at the end".to_owned(),
         None => format!("{}, deleted at the end", data.display()),
     };
+
     let mut rows = vec![
         ("SQS, SNS, CMQ", http.clone()),
         ("console", format!("{http}/console")),
@@ -281,29 +350,37 @@ fn banner(options: &DevOptions, addresses: &Addresses, data: &Path) -> String {
         ("keys", keys),
         ("data", data),
     ];
-    rows.extend(options.chaos.map(|seed| ("chaos", format!("on, with seed {seed}"))));
-    rows.extend(options.queues.iter().map(|name| ("queue", format!("{http}/000000000000/{name}"))));
+    if let Some(seed) = options.chaos {
+        rows.push(("chaos", format!("on, with seed {seed}")));
+    }
+    for name in &options.queues {
+        rows.push(("queue", format!("{http}/000000000000/{name}")));
+    }
+
     let rows = rows.iter().map(|(name, value)| format!("  {name:<15}{value}"));
     format!("{purpose}\n{}\nReady. Press Ctrl-C to stop.", rows.collect::<Vec<_>>().join("\n"))
 }
 
 /// Waits until the node is ready, and creates each named queue that does not exist yet.
-async fn create_queues(service: &QueueService, names: &[String]) -> Result<(), String> {
+async fn create_queues(service: &QueueService, names: &[String]) -> Result<(), PrepareError> {
     while !service.node().not_ready_reasons().is_empty() {
         sleep(READY_POLL_INTERVAL).await;
     }
+
     for name in names {
         if service::check_queue_exists(service, name).await.is_ok() {
             continue;
         }
-        service.create_default_queue(&Caller::keyless("dev", Origin::LOCAL), name).await.map_err(
-            |error| {
-                let reason = tonic::Status::from(error);
-                format!("cannot create queue {name:?}: {}", reason.message())
-            },
-        )?;
+        let created =
+            service.create_default_queue(&Caller::keyless(DEV_CALLER, Origin::LOCAL), name).await;
+        created.map_err(|cause| PrepareError::Queue { name: name.clone(), cause })?;
     }
     Ok(())
+}
+
+fn port_of(address: &str) -> Option<u16> {
+    let (_, port) = address.rsplit_once(':')?;
+    port.parse().ok()
 }
 
 fn stored_address(data: &Path) -> Option<String> {
@@ -348,18 +425,23 @@ impl TemporaryDir {
     fn create(parent: &Path) -> Result<Self, RunError> {
         Self::delete_abandoned(parent);
         let name = format!("{TEMPORARY_PREFIX}{:016x}", rand::random::<u64>());
-        // The directory is created under a hidden name and renamed once it is locked. Otherwise
-        // another server could delete it as abandoned.
-        let (hidden_path, path) = (parent.join(format!(".{name}")), parent.join(name));
-        let create = || -> std::io::Result<File> {
-            fs::create_dir(&hidden_path)?;
-            let lock = File::open(&hidden_path)?;
-            lock.lock()?;
-            fs::rename(&hidden_path, &path)?;
-            Ok(lock)
-        };
-        let lock = create().map_err(io(format!("cannot create {}", path.display())))?;
+
+        let hidden_path = parent.join(format!(".{name}"));
+        let path = parent.join(name);
+
+        let lock = Self::create_locked(&hidden_path, &path);
+        let lock = lock.map_err(io(format!("cannot create {}", path.display())))?;
         Ok(Self { path, _lock: lock })
+    }
+
+    /// Creates the directory under a hidden name, and renames it once it is locked. Otherwise another server
+    /// could delete it as abandoned.
+    fn create_locked(hidden_path: &Path, path: &Path) -> std::io::Result<File> {
+        fs::create_dir(hidden_path)?;
+        let lock = File::open(hidden_path)?;
+        lock.lock()?;
+        fs::rename(hidden_path, path)?;
+        Ok(lock)
     }
 
     fn delete_abandoned(parent: &Path) {

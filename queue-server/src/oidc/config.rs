@@ -23,13 +23,25 @@ pub struct IssuerConfig {
     pub(crate) scopes: Vec<String>,
 }
 
-impl FromStr for IssuerConfig {
-    type Err = String;
+/// Why the value of `--oidc-issuer`, or a URL that an issuer has published, cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum IssuerConfigError {
+    /// A word after the URL is not a known option.
+    #[error("{0:?} is none of ca=, token=, keys=, console=, secret=, scope=")]
+    UnknownOption(String),
+    /// A URL has neither TLS nor a loopback host.
+    #[error("{0:.300?} must begin with https://, unless it is on this machine")]
+    InsecureUrl(String),
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for IssuerConfig {
+    type Err = IssuerConfigError;
+
+    fn from_str(text: &str) -> Result<Self, IssuerConfigError> {
         let mut words = text.split_whitespace();
         let mut config =
             Self { url: words.next().unwrap_or_default().to_owned(), ..Self::default() };
+
         for word in words {
             match word.split_once('=') {
                 Some(("ca", file)) => config.ca = Some(file.into()),
@@ -38,28 +50,26 @@ impl FromStr for IssuerConfig {
                 Some(("console", client)) => config.console = Some(client.to_owned()),
                 Some(("secret", file)) => config.secret = Some(file.into()),
                 Some(("scope", scope)) => config.scopes.push(scope.to_owned()),
-                _ => {
-                    return Err(format!(
-                        "{word:?} is none of ca=, token=, keys=, console=, secret=, scope="
-                    ));
-                }
+                _ => return Err(IssuerConfigError::UnknownOption(word.to_owned())),
             }
         }
+
         check_url(config.keys.as_ref().unwrap_or(&config.url))?;
         Ok(config)
     }
 }
 
-/// Whoever could change an issuer's keys on their way could assume its roles.
-pub(super) fn check_url(url: &str) -> Result<(), String> {
+/// Requires TLS or loopback. Whoever could change an issuer's keys in transit could assume its roles.
+pub(super) fn check_url(url: &str) -> Result<(), IssuerConfigError> {
     let uri = url.parse::<http::Uri>().unwrap_or_default();
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let is_loopback =
-        host == "localhost" || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback());
+        host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+
     match uri.scheme_str() {
         Some("https") => Ok(()),
         Some("http") if is_loopback => Ok(()),
-        _ => Err(format!("{url:.300?} must begin with https://, unless it is on this machine")),
+        _ => Err(IssuerConfigError::InsecureUrl(url.to_owned())),
     }
 }
 

@@ -7,14 +7,14 @@ use tercet_queue_directory::Trust;
 
 use crate::service::Claims;
 
-/// Longer names are cut in sessions and in the audit log.
+/// Longer names are truncated in sessions and in the audit log.
 const MAX_NAME_CHARS: usize = 255;
 /// A session has the claims by which its role trusts it, and as many others as fit into this size.
 const MAX_SESSION_CLAIM_BYTES: usize = 1_024;
 /// These say that the issuer has verified `email`. The second is that of Microsoft's Entra ID.
 const EMAIL_PROOFS: [&str; 2] = ["email_verified", "xms_edov"];
 
-/// Who has shown a token, according to its issuer.
+/// Who has presented a token, according to its issuer.
 #[derive(Clone, Debug)]
 pub(crate) struct Identity(pub(super) Map<String, Value>);
 
@@ -22,13 +22,18 @@ impl Identity {
     /// The values of a claim that is a text, or a list of texts. An email address counts only if the issuer
     /// has verified it.
     pub(crate) fn values(&self, claim: &str) -> impl Iterator<Item = &str> + use<'_> {
-        let is_verified = EMAIL_PROOFS
-            .iter()
-            .filter_map(|proof| self.0.get(*proof))
-            .any(|it| *it == true || it == "true");
-        let value = self.0.get(claim).filter(|_| claim != "email" || is_verified);
-        let values = value.map(|it| it.as_array().map_or(std::slice::from_ref(it), Vec::as_slice));
-        values.into_iter().flatten().filter_map(Value::as_str)
+        let values = match self.0.get(claim) {
+            Some(_) if claim == "email" && !self.is_email_verified() => &[],
+            Some(Value::Array(values)) => values.as_slice(),
+            Some(value) => std::slice::from_ref(value),
+            None => &[],
+        };
+        values.iter().filter_map(Value::as_str)
+    }
+
+    fn is_email_verified(&self) -> bool {
+        let mut proofs = EMAIL_PROOFS.iter().filter_map(|claim| self.0.get(*claim));
+        proofs.any(|proof| *proof == true || proof == "true")
     }
 
     /// The first value of a claim, or an empty text.
@@ -39,15 +44,16 @@ impl Identity {
     /// The verified email address of a person. Otherwise the subject, which may be only a number, with the name
     /// that the issuer gives.
     pub(super) fn name(&self) -> String {
-        let given =
-            ["preferred_username", "email", "name"].iter().find_map(|it| self.0.get(*it)?.as_str());
+        let given = ["preferred_username", "email", "name"]
+            .iter()
+            .find_map(|claim| self.0.get(*claim)?.as_str());
         let name = match (self.values("email").next(), given) {
             (Some(email), _) => email.to_owned(),
             (None, Some(given)) => format!("{} ({given})", self.value("sub")),
             (None, None) => self.value("sub").to_owned(),
         };
 
-        let mut characters = name.chars().filter(|it| !it.is_control());
+        let mut characters = name.chars().filter(|character| !character.is_control());
         let mut shown: String = characters.by_ref().take(MAX_NAME_CHARS).collect();
         if characters.next().is_some() {
             shown.push('…');
@@ -59,7 +65,7 @@ impl Identity {
         trust.admits(|claim| self.values(claim))
     }
 
-    /// The claims for a session: the values that `trust` admits, and others that a changed role may ask for.
+    /// The claims for a session: those that `trust` requires, and others in case the role's trust is changed.
     pub(super) fn claims_for(&self, trust: &Trust) -> Claims {
         let subject = self.values(&trust.claim).find(|value| trust.matches_subject(value));
         let needed = [
@@ -76,7 +82,9 @@ impl Identity {
         for (position, (name, value)) in needed.into_iter().chain(others).enumerate() {
             let size = serde_json::json!([name, value]).to_string().len();
             let fits = position < needed.len() || bytes + size <= MAX_SESSION_CLAIM_BYTES;
-            if fits && !claims.get(name).is_some_and(|known| known.iter().any(|it| it == value)) {
+            let is_repeated =
+                claims.get(name).is_some_and(|values| values.iter().any(|known| known == value));
+            if fits && !is_repeated {
                 claims.entry(name.to_owned()).or_default().push(value.to_owned());
                 bytes += size;
             }

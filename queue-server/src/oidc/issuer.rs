@@ -3,7 +3,7 @@
 //! Source: OpenID Connect Core 1.0 and Discovery 1.0; PKCE: RFC 7636.
 
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,11 +19,11 @@ use tercet_http_client::{Client, RequestBuilder};
 use tercet_net::SharedBudget;
 use tokio::time::Instant;
 
-use super::config::{IssuerConfig, check_url};
+use super::config::{IssuerConfig, IssuerConfigError, check_url};
 use super::identity::Identity;
 use super::{OidcError, invalid, signatures};
 
-/// Keys are read again at this age, so that one that the issuer has withdrawn stops working.
+/// Keys are fetched again at this age, so that a key that the issuer has revoked stops working.
 pub(super) const REFRESH_AFTER: Duration = Duration::from_secs(300);
 /// While the issuer does not answer, its keys are trusted up to this age.
 const MAX_AGE: Duration = Duration::from_secs(86_400);
@@ -32,10 +32,43 @@ const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(5);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
 /// By how much the clocks of the issuer and of this node may differ. Units: seconds.
 const LEEWAY_S: u64 = 30;
-/// The codes that a node exchanges at one time, and those of one address.
+/// The most sign-in codes that a node exchanges concurrently, in total and for one address.
 const MAX_EXCHANGES: usize = 256;
 const MAX_EXCHANGES_PER_ADDRESS: usize = 4;
 const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
+
+/// An error of the HTTP client.
+type HttpError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Why an issuer cannot be used. These texts are for the operator; clients only get [`OidcError::Unreachable`].
+#[derive(Debug, thiserror::Error)]
+pub(super) enum IssuerError {
+    #[error(transparent)]
+    InsecureUrl(#[from] IssuerConfigError),
+    /// The HTTP client cannot be built, for example because of the file `ca=`.
+    #[error(transparent)]
+    Client(HttpError),
+    #[error("{}: {cause}", file.display())]
+    UnreadableFile { file: PathBuf, cause: std::io::Error },
+    #[error("{url}: {cause}")]
+    Request { url: String, cause: HttpError },
+    #[error("{url} answers {status}")]
+    Status { url: String, status: http::StatusCode },
+    #[error("{url}: {cause}")]
+    MalformedDiscovery { url: String, cause: serde_json::Error },
+    #[error("it calls itself {name:.200}; use exactly that URL")]
+    OtherName { name: String },
+    #[error("its key set has no member \"keys\"")]
+    MalformedKeySet,
+}
+
+/// An `--oidc-issuer` names a file that cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("--oidc-issuer {url}: {cause}")]
+pub(crate) struct IssuerSetupError {
+    url: String,
+    cause: Box<IssuerError>,
+}
 
 /// The discovery document.
 #[derive(Default, Deserialize)]
@@ -49,19 +82,38 @@ struct Discovery {
 
 /// What an issuer has published.
 struct Published {
-    at: Instant,
+    fetched_at: Instant,
     discovery: Discovery,
-    /// Each with its id.
-    keys: Vec<(Option<String>, DecodingKey)>,
+    keys: Vec<PublishedKey>,
+}
+
+struct PublishedKey {
+    id: Option<String>,
+    key: DecodingKey,
 }
 
 impl Published {
-    /// A token without an id of a key needs an issuer with only one.
+    /// The key with the id that a token names. A token may omit the id if the issuer has only one key.
     fn key(&self, id: Option<&str>) -> Option<&DecodingKey> {
-        let is_meant = |(own, _): &&(Option<String>, _)| {
-            id.map_or(self.keys.len() == 1, |_| own.as_deref() == id)
+        let found = match (id, &self.keys[..]) {
+            (Some(_), keys) => keys.iter().find(|key| key.id.as_deref() == id)?,
+            (None, [only]) => only,
+            (None, _) => return None,
         };
-        self.keys.iter().find(is_meant).map(|(_, key)| key)
+        Some(&found.key)
+    }
+}
+
+impl PublishedKey {
+    /// Parses a JWK. Returns `None` for a key of an unknown kind, and for one that is meant for encryption.
+    fn parse(json: &Value) -> Option<Self> {
+        if json["use"] == "enc" {
+            return None;
+        }
+
+        let jwk = Jwk::deserialize(json).ok()?;
+        let key = DecodingKey::from_jwk(&jwk).ok()?;
+        Some(Self { id: jwk.common.key_id, key })
     }
 }
 
@@ -79,26 +131,24 @@ pub(crate) struct Issuer {
     config: IssuerConfig,
     client: Client,
     published: Mutex<Option<Arc<Published>>>,
-    /// When the keys were last asked for. It is locked while that lasts.
-    asked: tokio::sync::Mutex<Option<Instant>>,
+    /// When the keys were last fetched, with or without success. It is locked during a fetch.
+    last_fetch: tokio::sync::Mutex<Option<Instant>>,
     exchanges: SharedBudget,
 }
 
 impl Issuer {
-    pub(super) fn new(config: IssuerConfig) -> Result<Self, String> {
+    pub(super) fn new(config: IssuerConfig) -> Result<Self, IssuerSetupError> {
         signatures::install();
-        let with_flag = |reason| format!("--oidc-issuer {}: {reason}", config.url);
-        let client = tercet_http_client::builder(config.ca.as_slice()).map_err(with_flag)?;
-        let client =
-            client.timeout(FETCH_TIMEOUT).build().map_err(|it| with_flag(it.to_string()))?;
-        for file in config.token.iter().chain(&config.secret) {
-            read_line(file).map_err(with_flag)?;
-        }
+        let client = build_client(&config).map_err(|cause| IssuerSetupError {
+            url: config.url.clone(),
+            cause: Box::new(cause),
+        })?;
+
         Ok(Self {
             config,
             client,
             published: Mutex::default(),
-            asked: tokio::sync::Mutex::default(),
+            last_fetch: tokio::sync::Mutex::default(),
             exchanges: SharedBudget::new(MAX_EXCHANGES, MAX_EXCHANGES_PER_ADDRESS),
         })
     }
@@ -112,8 +162,9 @@ impl Issuer {
         let header = jsonwebtoken::decode_header(token)
             .map_err(|_| invalid("its header is malformed, or has no known algorithm"))?;
         let id = header.kid.as_deref();
-        let published = self.published(|it| it.key(id).is_some()).await?;
+        let published = self.published(|published| published.key(id).is_some()).await?;
         let key = published.key(id).ok_or_else(|| invalid("its issuer has no such key"))?;
+
         // The verifier refuses an algorithm that does not fit the key.
         let mut validation = Validation::new(header.alg);
         validation.set_issuer(&[&self.config.url]);
@@ -122,6 +173,7 @@ impl Issuer {
         validation.validate_nbf = true;
         // Each role has an audience of its own.
         validation.validate_aud = false;
+
         match jsonwebtoken::decode(token, key, &validation) {
             Ok(token) => Ok(Identity(token.claims)),
             Err(error) => Err(match error.kind() {
@@ -136,12 +188,9 @@ impl Issuer {
         }
     }
 
-    /// Reads its keys. A failure is logged, and the error is a text for the operator.
-    pub(super) async fn contact(&self) -> Result<(), String> {
-        let published = self.fetch().await.map_err(|reason| {
-            self.unreachable(&reason);
-            format!("cannot read the keys of the issuer {}: {reason}", self.config.url)
-        })?;
+    /// Fetches the issuer's keys into the cache. A failure is also logged.
+    pub(super) async fn refresh(&self) -> Result<(), IssuerError> {
+        let published = self.fetch().await.inspect_err(|error| self.log_failure(error))?;
         *self.published.lock() = Some(Arc::new(published));
         Ok(())
     }
@@ -149,7 +198,7 @@ impl Issuer {
     /// Where a browser goes to sign in.
     pub(crate) async fn authorization_endpoint(&self) -> Result<String, OidcError> {
         let url = self.published(|_| true).await?.discovery.authorization_endpoint.clone();
-        check_url(&url).map_err(|reason| self.unreachable(&reason))?;
+        check_url(&url).map_err(|error| self.unreachable(&error.into()))?;
         Ok(url)
     }
 
@@ -160,16 +209,16 @@ impl Issuer {
         from: Option<IpAddr>,
     ) -> Result<String, OidcError> {
         let _permit =
-            self.exchanges.of(&format!("{from:?}")).hold(1).ok_or(OidcError::Throttled)?;
+            self.exchanges.of(&format!("{from:?}")).try_reserve(1).ok_or(OidcError::Throttled)?;
         let url = self.published(|_| true).await?.discovery.token_endpoint.clone();
+
         let client = self.config.console.as_deref().unwrap_or_default();
-        let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
         let form = format!(
             "grant_type=authorization_code&client_id={}&code={}&code_verifier={}&redirect_uri={}",
-            encode(client),
-            encode(&code.code),
-            encode(&code.verifier),
-            encode(&code.redirect_uri),
+            percent_encode(client),
+            percent_encode(&code.code),
+            percent_encode(&code.verifier),
+            percent_encode(&code.redirect_uri),
         );
         let mut request = self
             .client
@@ -177,96 +226,140 @@ impl Issuer {
             .body(form)
             .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         if let Some(file) = &self.config.secret {
-            let secret = read_line(file).map_err(|reason| self.unreachable(&reason))?;
-            request = request.basic_auth(encode(client), Some(encode(&secret)));
+            let secret = read_line(file).map_err(|error| self.unreachable(&error))?;
+            request = request.basic_auth(percent_encode(client), Some(percent_encode(&secret)));
         }
-        let (_, reply) = send(&url, request).await.map_err(|it| self.unreachable(&it))?;
-        let refusal = || {
-            OidcError::Denied(format!(
+
+        let (_, reply) = send(&url, request).await.map_err(|error| self.unreachable(&error))?;
+        match reply["id_token"].as_str() {
+            Some(token) => Ok(token.to_owned()),
+            None => Err(OidcError::Denied(format!(
                 "the issuer has refused the sign-in: {:.100}",
                 reply["error"].to_string()
-            ))
-        };
-        reply["id_token"].as_str().map(str::to_owned).ok_or_else(refusal)
+            ))),
+        }
     }
 
     fn cached(&self) -> Option<Arc<Published>> {
-        self.published.lock().clone().filter(|it| it.at.elapsed() < MAX_AGE)
+        self.published.lock().clone().filter(|published| published.fetched_at.elapsed() < MAX_AGE)
     }
 
-    /// The keys, read again if they are old or not `enough`. Whoever has enough does not wait for the read of
-    /// another caller.
+    /// The issuer's keys. They are fetched again if the cached ones are old, or not sufficient for the caller.
+    /// A caller for which the cache is sufficient never waits for the fetch of another caller.
     async fn published(
         &self,
-        enough: impl Fn(&Published) -> bool,
+        is_sufficient: impl Fn(&Published) -> bool,
     ) -> Result<Arc<Published>, OidcError> {
-        let mut asked = match self.cached().filter(|it| enough(it)) {
-            Some(cached) => match self.asked.try_lock() {
-                Ok(asked) if cached.at.elapsed() >= REFRESH_AFTER => asked,
+        let mut last_fetch = match self.cached().filter(|cached| is_sufficient(cached)) {
+            Some(cached) => match self.last_fetch.try_lock() {
+                Ok(last_fetch) if cached.fetched_at.elapsed() >= REFRESH_AFTER => last_fetch,
                 _ => return Ok(cached),
             },
-            None => self.asked.lock().await,
+            None => self.last_fetch.lock().await,
         };
-        if asked.is_none_or(|at| at.elapsed() >= MIN_FETCH_INTERVAL) {
-            *asked = Some(Instant::now());
-            let _ = self.contact().await;
-            *asked = Some(Instant::now());
+
+        if last_fetch.is_none_or(|at| at.elapsed() >= MIN_FETCH_INTERVAL) {
+            // The time is also set beforehand, in case this future is dropped during the fetch.
+            *last_fetch = Some(Instant::now());
+            let _ = self.refresh().await;
+            *last_fetch = Some(Instant::now());
         }
-        // If the last read has failed, a key that is missing may still be the issuer's.
-        let is_current = |it: &Published| it.at.elapsed() < 2 * MIN_FETCH_INTERVAL;
-        self.cached().filter(|it| enough(it) || is_current(it)).ok_or(OidcError::Unreachable)
+
+        // Only a fresh key set proves that a key does not exist. After a failed fetch it may still be the
+        // issuer's.
+        let cached = self.cached().ok_or(OidcError::Unreachable)?;
+        let is_fresh = cached.fetched_at.elapsed() < 2 * MIN_FETCH_INTERVAL;
+        if is_sufficient(&cached) || is_fresh { Ok(cached) } else { Err(OidcError::Unreachable) }
     }
 
-    async fn fetch(&self) -> Result<Published, String> {
-        let mut discovery = Discovery::default();
-        if self.config.keys.is_none() || self.config.console.is_some() {
-            let url = format!(
-                "{}/.well-known/openid-configuration",
-                self.config.url.trim_end_matches('/')
-            );
-            discovery = serde_json::from_value(self.get(&url).await?)
-                .map_err(|it| format!("{url}: {it}"))?;
-        }
-        // Its tokens have that name, so none of them would be accepted.
-        if let Some(name) = discovery.issuer.as_ref().filter(|name| **name != self.config.url) {
-            let name = name.replace(char::is_control, "");
-            return Err(format!("it calls itself {name:.200}; use exactly that URL"));
-        }
-        let set = self.get(self.config.keys.as_ref().unwrap_or(&discovery.jwks_uri)).await?;
+    async fn fetch(&self) -> Result<Published, IssuerError> {
+        let needs_discovery = self.config.keys.is_none() || self.config.console.is_some();
+        let discovery =
+            if needs_discovery { self.fetch_discovery().await? } else { Discovery::default() };
+
+        let key_set = self.get(self.config.keys.as_ref().unwrap_or(&discovery.jwks_uri)).await?;
+        let keys = key_set["keys"].as_array().ok_or(IssuerError::MalformedKeySet)?;
         // A key of an unknown kind must not hide the others.
-        let key = |key: &Value| {
-            let key = Jwk::deserialize(key).ok().filter(|_| key["use"] != "enc")?;
-            Some((key.common.key_id.clone(), DecodingKey::from_jwk(&key).ok()?))
-        };
-        let keys = set["keys"].as_array().ok_or("its key set has no member \"keys\"")?;
-        Ok(Published { at: Instant::now(), discovery, keys: keys.iter().filter_map(key).collect() })
+        let keys = keys.iter().filter_map(PublishedKey::parse).collect();
+        Ok(Published { fetched_at: Instant::now(), discovery, keys })
     }
 
-    async fn get(&self, url: &str) -> Result<Value, String> {
+    async fn fetch_discovery(&self) -> Result<Discovery, IssuerError> {
+        let url =
+            format!("{}/.well-known/openid-configuration", self.config.url.trim_end_matches('/'));
+        let document = self.get(&url).await?;
+        let discovery: Discovery = serde_json::from_value(document)
+            .map_err(|cause| IssuerError::MalformedDiscovery { url, cause })?;
+
+        // Its tokens would have the other name, so none of them would be accepted.
+        if let Some(name) = &discovery.issuer
+            && *name != self.config.url
+        {
+            return Err(IssuerError::OtherName { name: name.replace(char::is_control, "") });
+        }
+        Ok(discovery)
+    }
+
+    async fn get(&self, url: &str) -> Result<Value, IssuerError> {
         let mut request = self.client.get(url);
         if let Some(file) = &self.config.token {
             request = request.bearer_auth(read_line(file)?);
         }
+
         let (status, body) = send(url, request).await?;
-        if status.is_success() { Ok(body) } else { Err(format!("{url} answers {status}")) }
+        if !status.is_success() {
+            return Err(IssuerError::Status { url: url.to_owned(), status });
+        }
+        Ok(body)
     }
 
-    fn unreachable(&self, reason: &str) -> OidcError {
-        tracing::warn!(issuer = self.config.url, reason, "cannot use an issuer of OpenID Connect");
+    /// Logs the cause for the operator, and returns the error for the client.
+    fn unreachable(&self, error: &IssuerError) -> OidcError {
+        self.log_failure(error);
         OidcError::Unreachable
+    }
+
+    fn log_failure(&self, error: &IssuerError) {
+        let reason = error.to_string();
+        tracing::warn!(issuer = self.config.url, reason, "cannot use an issuer of OpenID Connect");
     }
 }
 
-async fn send(url: &str, request: RequestBuilder) -> Result<(http::StatusCode, Value), String> {
+/// Builds the HTTP client. It also reads the files with secrets once, so that a wrong path fails at the start.
+fn build_client(config: &IssuerConfig) -> Result<Client, IssuerError> {
+    let builder = tercet_http_client::builder(config.ca.as_slice())
+        .map_err(|error| IssuerError::Client(error.into()))?;
+    let client = builder
+        .timeout(FETCH_TIMEOUT)
+        .build()
+        .map_err(|error| IssuerError::Client(error.into()))?;
+
+    for file in config.token.iter().chain(&config.secret) {
+        read_line(file)?;
+    }
+    Ok(client)
+}
+
+/// Returns the status and the body of the response. A body that is not JSON becomes `null`.
+async fn send(
+    url: &str,
+    request: RequestBuilder,
+) -> Result<(http::StatusCode, Value), IssuerError> {
     check_url(url)?;
+
     let request = request.header(ACCEPT, "application/json, application/jwk-set+json");
     let response = tercet_http_client::fetch(request, MAX_RESPONSE_BYTES).await;
-    let response = response.map_err(|reason| format!("{url}: {reason}"))?;
+    let response = response
+        .map_err(|error| IssuerError::Request { url: url.to_owned(), cause: error.into() })?;
     Ok((response.status(), serde_json::from_slice(response.body()).unwrap_or_default()))
 }
 
-fn read_line(file: &Path) -> Result<String, String> {
-    let text =
-        std::fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
+fn read_line(file: &Path) -> Result<String, IssuerError> {
+    let text = std::fs::read_to_string(file)
+        .map_err(|cause| IssuerError::UnreadableFile { file: file.to_owned(), cause })?;
     Ok(text.trim().to_owned())
+}
+
+fn percent_encode(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }

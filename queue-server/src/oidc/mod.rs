@@ -1,5 +1,6 @@
 //! OpenID Connect: a token of an issuer that the operator has named is exchanged for a session of a role.
-//! Programs do that through STS's `AssumeRoleWithWebIdentity` or with each call of gRPC, and people through the console.
+//! Programs do that through STS's `AssumeRoleWithWebIdentity` or with each call of gRPC, and people through
+//! the console.
 //!
 //! ```text
 //!  token ─> its issuer's keys ─> Identity ─> the trust of a role ─> session; see `service/access/session.rs`
@@ -22,19 +23,19 @@ use tercet_telemetry::{AuditEvent, AuditKind};
 
 pub use self::config::IssuerConfig;
 pub(crate) use self::identity::Identity;
-pub(crate) use self::issuer::{Issuer, SignInCode};
+pub(crate) use self::issuer::{Issuer, IssuerSetupError, SignInCode};
 use crate::service::{KeyError, KeyRing, Origin, RateLimits, SessionCredentials};
 
-/// Exchanges of one address in a second, at one node.
+/// Token exchanges per second that one node allows for one address.
 const EXCHANGES_PER_S: u32 = 100;
 /// Source: the parameter `WebIdentityToken` of STS.
 const MAX_TOKEN_BYTES: usize = 20_000;
-/// The length of a session for which none was asked, if its role allows that. Source: STS.
+/// The length of a session if the client names none, and if its role allows it. Source: STS.
 const DEFAULT_SESSION_S: u32 = 3_600;
 /// How soon an issuer that has failed is asked again.
 const RETRY_PAUSE: Duration = Duration::from_secs(15);
 
-/// Why a token gives no session. No text has any part of the token but its issuer and its verified claims.
+/// Why a token gives no session. The texts quote nothing from the token but its issuer and its verified claims.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum OidcError {
     #[error("the token is invalid: {0}")]
@@ -62,18 +63,32 @@ pub(crate) struct Federation {
 }
 
 impl Federation {
-    /// The error is a text for the operator.
-    pub(crate) fn new(configs: &[IssuerConfig], keys: Arc<KeyRing>) -> Result<Self, String> {
+    /// Fails if a file that an issuer's settings name cannot be used. No issuer is contacted yet.
+    pub(crate) fn new(
+        configs: &[IssuerConfig],
+        keys: Arc<KeyRing>,
+    ) -> Result<Self, IssuerSetupError> {
         let issuers = configs.iter().cloned().map(Issuer::new).collect::<Result<_, _>>()?;
         Ok(Self { issuers, keys, budget: RateLimits::new(EXCHANGES_PER_S) })
     }
 
-    /// Reads the keys of each issuer now and then, so that a wrong setting or an outage shows before a program
+    /// Fetches the keys of each issuer periodically, so that a wrong setting or an outage shows before a program
     /// needs a session. `report` gets the warnings for the operator. It never ends, unless there is no issuer.
     pub(crate) async fn watch_issuers(&self, report: impl Fn(Vec<String>)) {
-        while !self.issuers.is_empty() {
-            let results = futures::future::join_all(self.issuers.iter().map(Issuer::contact)).await;
-            let warnings: Vec<String> = results.into_iter().filter_map(Result::err).collect();
+        if self.issuers.is_empty() {
+            return;
+        }
+
+        loop {
+            let results = futures::future::join_all(self.issuers.iter().map(Issuer::refresh)).await;
+            let mut warnings = Vec::new();
+            for (issuer, result) in self.issuers.iter().zip(results) {
+                if let Err(error) = result {
+                    let url = &issuer.config().url;
+                    warnings.push(format!("cannot read the keys of the issuer {url}: {error}"));
+                }
+            }
+
             let pause = if warnings.is_empty() { issuer::REFRESH_AFTER } else { RETRY_PAUSE };
             report(warnings);
             tokio::time::sleep(pause).await;
@@ -93,25 +108,33 @@ impl Federation {
 
     /// Checks the signature and the times of a token, and writes a refusal to the audit log.
     pub(crate) async fn verify(&self, origin: Origin, token: &str) -> Result<Identity, OidcError> {
-        let verified = async { self.issuer_of(token)?.verify(token).await }.await;
+        let verified = match self.issuer_of(token) {
+            Ok(issuer) => issuer.verify(token).await,
+            Err(error) => Err(error),
+        };
         verified.inspect_err(|error| self.keys.log_failure(origin, "", &error.to_string()))
     }
 
+    /// The issuer that a token claims to be from. The token is not verified yet.
     fn issuer_of(&self, token: &str) -> Result<&Issuer, OidcError> {
         #[derive(Deserialize)]
         struct Claimed {
             iss: String,
         }
-        let claimed = (token.len() <= MAX_TOKEN_BYTES)
-            .then(|| jsonwebtoken::dangerous::insecure_decode_claims::<Claimed>(token).ok());
-        let Claimed { iss } =
-            claimed.flatten().ok_or_else(|| invalid("it is not a JWT with an issuer"))?;
+
+        const NOT_A_JWT: &str = "it is not a JWT with an issuer";
+        if token.len() > MAX_TOKEN_BYTES {
+            return Err(invalid(NOT_A_JWT));
+        }
+        let Ok(Claimed { iss }) = jsonwebtoken::dangerous::insecure_decode_claims(token) else {
+            return Err(invalid(NOT_A_JWT));
+        };
+
         let issuer = self.issuers.iter().find(|issuer| issuer.config().url == iss);
         issuer.ok_or_else(|| {
-            invalid(
-                &format!("its issuer {iss:.200} is not among the --oidc-issuer of this node")
-                    .replace(char::is_control, ""),
-            )
+            let reason =
+                format!("its issuer {iss:.200} is not among the --oidc-issuer of this node");
+            invalid(&reason.replace(char::is_control, ""))
         })
     }
 
@@ -124,6 +147,7 @@ impl Federation {
         duration_s: Option<u32>,
     ) -> Result<SessionCredentials, OidcError> {
         let result = self.begin_session(identity, id, duration_s);
+
         let event = AuditEvent {
             caller: identity.name(),
             address: origin.address,
@@ -143,24 +167,20 @@ impl Federation {
         id: &str,
         duration_s: Option<u32>,
     ) -> Result<SessionCredentials, OidcError> {
-        let refusal = |error| match error {
-            KeyError::NotReady => OidcError::NotReady,
-            _ => OidcError::Denied(format!(
-                "no role {id:.100} trusts {identity}; see: tercet role list"
-            )),
-        };
-        let trust = self.keys.trust_of(id).map_err(refusal)?;
+        let trust = self.keys.trust_of(id).map_err(|error| role_refusal(error, id, identity))?;
         if !identity.is_trusted_by(&trust) {
-            return Err(refusal(KeyError::Unknown));
+            return Err(role_refusal(KeyError::Unknown, id, identity));
         }
+
         let max_s = trust.max_session_s;
         let duration_s = duration_s.unwrap_or(DEFAULT_SESSION_S.min(max_s));
         if duration_s > max_s {
             return Err(OidcError::TooLong { max_s });
         }
+
         self.keys
             .begin_session(id, &identity.name(), identity.claims_for(&trust), duration_s)
-            .map_err(refusal)
+            .map_err(|error| role_refusal(error, id, identity))
     }
 
     /// The roles that trust an identity.
@@ -168,6 +188,16 @@ impl Federation {
         let mut roles = self.keys.roles().map_err(|_| OidcError::NotReady)?;
         roles.retain(|(_, trust)| identity.is_trusted_by(trust));
         Ok(roles)
+    }
+}
+
+/// A missing role and a role that does not trust the identity get the same error.
+fn role_refusal(error: KeyError, id: &str, identity: &Identity) -> OidcError {
+    match error {
+        KeyError::NotReady => OidcError::NotReady,
+        _ => {
+            OidcError::Denied(format!("no role {id:.100} trusts {identity}; see: tercet role list"))
+        }
     }
 }
 

@@ -42,10 +42,9 @@ fn new_verifier(algorithm: &Algorithm, key: &DecodingKey) -> Result<Box<dyn JwtV
         Algorithm::ES384 => ecdsa(&ring_signature::ECDSA_P384_SHA384_FIXED, key),
         _ => None,
     };
-    Ok(Box::new(RingVerifier {
-        algorithm: *algorithm,
-        key: key.ok_or(ErrorKind::InvalidAlgorithm)?,
-    }))
+
+    let key = key.ok_or(ErrorKind::InvalidAlgorithm)?;
+    Ok(Box::new(RingVerifier { algorithm: *algorithm, key }))
 }
 
 fn rsa(parameters: &'static RsaParameters, key: &DecodingKey) -> Option<PublicKey> {
@@ -56,7 +55,11 @@ fn rsa(parameters: &'static RsaParameters, key: &DecodingKey) -> Option<PublicKe
 }
 
 fn ecdsa(curve: &'static EcdsaVerificationAlgorithm, key: &DecodingKey) -> Option<PublicKey> {
-    let point = key.try_get_as_bytes().ok().filter(|_| key.family() == AlgorithmFamily::Ec)?;
+    if key.family() != AlgorithmFamily::Ec {
+        return None;
+    }
+
+    let point = key.try_get_as_bytes().ok()?;
     Some(PublicKey::Ecdsa(UnparsedPublicKey::new(curve, point.to_vec())))
 }
 

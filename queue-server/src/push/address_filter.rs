@@ -25,7 +25,7 @@ pub(crate) struct AddressFilter {
     private: bool,
     /// The addresses of the cluster's nodes. Never allowed.
     nodes: Arc<RwLock<BTreeSet<SocketAddr>>>,
-    /// What the quotas of a topic list. That may be private, and nothing else is allowed.
+    /// What the subscriber's quotas list. If they have a list, nothing else is allowed.
     destinations: Destinations,
 }
 
@@ -42,9 +42,11 @@ enum AddressClass {
 impl AddressFilter {
     /// Allows public addresses, and the given classes.
     pub(crate) fn new(allowed: &[PushAllow]) -> Self {
-        let allows = |class| allowed.contains(&class);
-        let (loopback, private) = (allows(PushAllow::Loopback), allows(PushAllow::Private));
-        Self { loopback, private, ..Self::default() }
+        Self {
+            loopback: allowed.contains(&PushAllow::Loopback),
+            private: allowed.contains(&PushAllow::Private),
+            ..Self::default()
+        }
     }
 
     /// The filter for a topic with these destinations.
@@ -66,8 +68,11 @@ impl AddressFilter {
     fn is_node(&self, address: SocketAddr) -> bool {
         let nodes = self.nodes.read();
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-        nodes.contains(&address)
-            || !address.ip().is_loopback() && nodes.iter().any(|node| node.ip() == address.ip())
+        if nodes.contains(&address) {
+            return true;
+        }
+
+        !address.ip().is_loopback() && nodes.iter().any(|node| node.ip() == address.ip())
     }
 
     /// Whether the class of `address` is allowed.
@@ -75,6 +80,7 @@ impl AddressFilter {
         if self.is_node(address) {
             return false;
         }
+
         match classify(address.ip()) {
             AddressClass::Public => true,
             AddressClass::Loopback => self.loopback,
@@ -87,9 +93,10 @@ impl AddressFilter {
 fn classify(address: IpAddr) -> AddressClass {
     match address {
         IpAddr::V4(address) => classify_v4(address),
-        IpAddr::V6(address) => {
-            embedded_v4(address).map_or_else(|| classify_v6(address), classify_v4)
-        }
+        IpAddr::V6(address) => match embedded_v4(address) {
+            Some(embedded) => classify_v4(embedded),
+            None => classify_v6(address),
+        },
     }
 }
 
@@ -129,12 +136,10 @@ fn classify_v6(address: Ipv6Addr) -> AddressClass {
 
 /// The IPv4 address that is embedded in an IPv4-mapped, NAT64 (64:ff9b::/96) or 6to4 address.
 fn embedded_v4(address: Ipv6Addr) -> Option<Ipv4Addr> {
-    let from_halves =
-        |high: u16, low: u16| Ipv4Addr::from((u32::from(high) << 16) | u32::from(low));
     match address.segments() {
         [0, 0, 0, 0, 0, 0xffff, high, low]
         | [0x0064, 0xff9b, 0, 0, 0, 0, high, low]
-        | [0x2002, high, low, ..] => Some(from_halves(high, low)),
+        | [0x2002, high, low, ..] => Some(Ipv4Addr::from((u32::from(high) << 16) | u32::from(low))),
         _ => None,
     }
 }

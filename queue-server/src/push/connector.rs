@@ -33,7 +33,7 @@ pub(super) struct Connector {
     filter: AddressFilter,
     tls: TlsClient,
     resolver: Arc<Resolver>,
-    /// Each open connection has a clone.
+    /// Each open connection has a clone, so the reference count tells their number.
     open: Arc<()>,
 }
 
@@ -64,6 +64,7 @@ impl Connector {
     async fn connect(self, uri: Uri) -> Result<SubscriberConnection, PostError> {
         let host = uri.host().ok_or(PostError::InvalidUrl)?;
         let host = host.trim_start_matches('[').trim_end_matches(']');
+
         let stream: Box<dyn Stream> = match uri.scheme_str() {
             Some("http") => Box::new(self.connect_tcp(host, uri.port_u16().unwrap_or(80)).await?),
             Some("https") => {
@@ -79,6 +80,7 @@ impl Connector {
     async fn connect_tcp(&self, host: &str, port: u16) -> Result<TcpStream, PostError> {
         let addresses = self.resolver.lookup(host).await?.into_iter();
         let addresses = addresses.map(|address| SocketAddr::new(address, port));
+
         let mut last_error = PostError::AddressNotAllowed;
         for address in addresses.filter(|address| self.filter.allows_host(host, *address)) {
             match TcpStream::connect(address).await {

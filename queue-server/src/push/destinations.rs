@@ -20,19 +20,28 @@ enum Destination {
 
 impl Destination {
     fn parse(text: &str) -> Option<Self> {
-        let address = || text.parse::<IpAddr>().ok().map(IpNet::from);
-        if let Some(network) = text.parse().ok().or_else(address) {
+        if let Ok(network) = text.parse() {
             return Some(Self::Network(network));
         }
+        if let Ok(address) = text.parse::<IpAddr>() {
+            return Some(Self::Network(address.into()));
+        }
+
         let name = text.strip_prefix("*.").unwrap_or(text).to_ascii_lowercase();
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-        let is_name = (1..=MAX_HOST_BYTES).contains(&name.len()) && name.bytes().all(is_allowed);
-        is_name.then(|| {
-            if text.starts_with('*') { Self::Domain(format!(".{name}")) } else { Self::Host(name) }
-        })
+        let has_valid_bytes =
+            name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+        if !has_valid_bytes || !(1..=MAX_HOST_BYTES).contains(&name.len()) {
+            return None;
+        }
+
+        if text.starts_with('*') {
+            Some(Self::Domain(format!(".{name}")))
+        } else {
+            Some(Self::Host(name))
+        }
     }
 
-    /// Without an `address`, whether it may allow the host.
+    /// Whether this entry allows `host` at `address`. Without an address, whether it could.
     fn allows(&self, host: &str, address: Option<IpAddr>) -> bool {
         match self {
             Self::Host(name) => host.eq_ignore_ascii_case(name),
@@ -42,15 +51,23 @@ impl Destination {
     }
 }
 
-/// Checks the list of a quota. The error is a text for the operator.
-pub(crate) fn check_destinations(entries: &[String]) -> Result<(), String> {
+/// Why the list of a quota is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InvalidDestinations {
+    #[error("a quota lists at most {MAX_PUSH_DESTINATIONS} hosts and networks")]
+    TooMany,
+    #[error("{0:.300?} is not a host, *.DOMAIN, an address or a network")]
+    Malformed(String),
+}
+
+/// Checks the list of a quota.
+pub(crate) fn check_destinations(entries: &[String]) -> Result<(), InvalidDestinations> {
     if entries.len() > MAX_PUSH_DESTINATIONS {
-        return Err(format!("a quota lists at most {MAX_PUSH_DESTINATIONS} hosts and networks"));
+        return Err(InvalidDestinations::TooMany);
     }
+
     match entries.iter().find(|entry| Destination::parse(entry).is_none()) {
-        Some(entry) => {
-            Err(format!("{entry:.300?} is not a host, *.DOMAIN, an address or a network"))
-        }
+        Some(entry) => Err(InvalidDestinations::Malformed(entry.clone())),
         None => Ok(()),
     }
 }
@@ -77,7 +94,7 @@ impl Destinations {
         self
     }
 
-    /// Whether an operator has listed anything, even nothing.
+    /// Whether an operator has given a list, even an empty one.
     pub(super) const fn are_listed(&self) -> bool {
         !self.lists.is_empty()
     }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  hidden queue of a subscription ──receive──> worker ──POST──> endpoint
-//!          ^  ack after a 2xx; otherwise release with a retry delay │
+//!          ^  ack after a 2xx; otherwise nack with a retry delay    │
 //!          └────────────────────────────────────────────────────────┘
 //! ```
 //!
@@ -33,7 +33,7 @@ mod worker;
 pub(crate) use address_filter::AddressFilter;
 pub(crate) use destinations::{Destinations, check_destinations};
 pub(crate) use signature::{
-    bind_secret, generate_secret, is_valid_publisher_key, is_valid_secret, split_secret,
+    bind_secret, generate_secret, has_publisher_key, is_valid_publisher_key, is_valid_secret,
 };
 pub(crate) use tls_client::TlsClient;
 pub(crate) use worker::run;

@@ -32,17 +32,21 @@ pub(super) fn sns_headers(
     is_raw: bool,
     content_type: String,
 ) -> Vec<(&'static str, Vec<u8>)> {
-    let is_request = notification.kind() == "SubscriptionConfirmation";
-    let headers = [
-        ("content-type", Some(content_type)),
-        ("user-agent", Some(SNS_USER_AGENT.to_owned())),
-        ("x-amz-sns-message-type", Some(notification.kind().to_owned())),
-        ("x-amz-sns-message-id", Some(notification.message_id.clone())),
-        ("x-amz-sns-topic-arn", Some(notification.topic_arn.clone())),
-        ("x-amz-sns-subscription-arn", (!is_request).then(|| notification.subscription_arn())),
-        ("x-amz-sns-rawdelivery", is_raw.then(|| true.to_string())),
+    let mut headers = vec![
+        ("content-type", content_type.into()),
+        ("user-agent", SNS_USER_AGENT.into()),
+        ("x-amz-sns-message-type", notification.kind().into()),
+        ("x-amz-sns-message-id", notification.message_id.clone().into()),
+        ("x-amz-sns-topic-arn", notification.topic_arn.clone().into()),
     ];
-    headers.into_iter().filter_map(|(name, value)| Some((name, value?.into()))).collect()
+
+    if notification.kind() != "SubscriptionConfirmation" {
+        headers.push(("x-amz-sns-subscription-arn", notification.subscription_arn().into()));
+    }
+    if is_raw {
+        headers.push(("x-amz-sns-rawdelivery", "true".into()));
+    }
+    headers
 }
 
 /// One message for one subscriber, in a format of CMQ.
@@ -89,8 +93,10 @@ impl Notification {
 
     /// The POST at this time, signed with `secrets`.
     pub(super) fn to_post(&self, secrets: &[String], now_s: u64) -> Post {
-        let (id, webhook_id, body) =
-            (self.message_id.to_string(), self.webhook_id(), self.content());
+        let id = self.message_id.to_string();
+        let webhook_id = self.webhook_id();
+        let body = self.content();
+
         let mut headers = vec![
             ("content-type", self.content_type().as_bytes().to_vec()),
             ("user-agent", CMQ_USER_AGENT.into()),
@@ -100,8 +106,10 @@ impl Notification {
             ("webhook-id", webhook_id.into()),
             ("webhook-timestamp", now_s.to_string().into()),
         ];
-        headers
-            .extend(self.tag_header().map(|tags| ("x-cmq-message-tag", tags.as_bytes().to_vec())));
+        if let Some(tags) = self.tag_header() {
+            headers.push(("x-cmq-message-tag", tags.as_bytes().to_vec()));
+        }
+
         Post { headers, body }
     }
 
@@ -110,6 +118,7 @@ impl Notification {
         if self.is_simplified {
             return self.body.clone();
         }
+
         let envelope = Envelope {
             topic_owner: TOPIC_OWNER,
             topic: &self.topic,
@@ -130,17 +139,21 @@ impl Notification {
     /// The id by which a subscriber recognizes a repeat. A publisher that may publish an event twice
     /// sets its own. That id must not contain the dot, which separates the parts that are signed.
     fn webhook_id(&self) -> String {
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-        let id =
-            self.header("webhook-id").filter(|id| !id.is_empty() && id.bytes().all(is_allowed));
-        id.map_or_else(|| self.message_id.to_string(), str::to_owned)
+        match self.header("webhook-id") {
+            Some(id) if is_valid_webhook_id(id) => id.to_owned(),
+            _ => self.message_id.to_string(),
+        }
     }
 
     /// The publisher's type for a bare body, and otherwise the one that CMQ sends.
     fn content_type(&self) -> HeaderValue {
-        let published = self.header("content-type").filter(|_| self.is_simplified);
-        let published = published.and_then(|text| HeaderValue::from_str(text).ok());
-        published.unwrap_or(HeaderValue::from_static("text/plain"))
+        if self.is_simplified
+            && let Some(published) = self.header("content-type")
+            && let Ok(content_type) = HeaderValue::from_str(published)
+        {
+            return content_type;
+        }
+        HeaderValue::from_static("text/plain")
     }
 
     /// The tags as one header value. Returns `None` if there are no tags, or if a tag is not valid
@@ -151,6 +164,10 @@ impl Notification {
         }
         HeaderValue::from_bytes(self.tags.join(", ").as_bytes()).ok()
     }
+}
+
+fn is_valid_webhook_id(id: &str) -> bool {
+    !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
 #[cfg(test)]

@@ -35,11 +35,11 @@ const MAX_RESPONSE_BYTES: usize = 16 * 1024;
 /// How long a push waits for the body of its response, in order to keep the connection.
 const BODY_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long an unused connection stays open. It is less than the 2 s of Gunicorn and the 5 s of Node.js
-/// and Apache, so that no push meets a connection that the subscriber is just closing.
+/// and Apache, so that no push uses a connection that the subscriber is just closing.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// While more connections are open, each is closed after its push.
 const MAX_KEPT_CONNECTIONS: usize = 512;
-/// The lists of destinations for which a client is kept.
+/// The most clients that are cached, one for each list of destinations.
 const MAX_RESTRICTED_CLIENTS: usize = 32;
 
 /// The HTTP client of a node. Clones share its connections.
@@ -73,14 +73,16 @@ impl PushClient {
         if !destinations.are_listed() {
             return self.clone();
         }
+
         let mut clients = self.restricted.lock();
         if clients.len() >= MAX_RESTRICTED_CLIENTS && !clients.contains_key(&destinations) {
             clients.pop_first();
         }
-        let new = |destinations: &Destinations| {
+
+        let client = clients.entry(destinations).or_insert_with_key(|destinations| {
             Self::over(self.connector.restricted_to(destinations.clone()))
-        };
-        clients.entry(destinations).or_insert_with_key(new).clone()
+        });
+        client.clone()
     }
 
     fn over(connector: Connector) -> Self {
@@ -89,6 +91,7 @@ impl PushClient {
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .http1_max_buf_size(MAX_RESPONSE_BYTES);
+
         let pooled = builder.build(connector.clone());
         let unpooled = builder.pool_max_idle_per_host(0).build(connector.clone());
         Self { pooled, unpooled, connector, restricted: Arc::default() }
@@ -101,11 +104,15 @@ impl PushClient {
         if self.connector.open_connections() > MAX_KEPT_CONNECTIONS {
             request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
+
         let response = timeout(POST_TIMEOUT, self.send(request)).await;
         let response = response.map_err(|_| PostError::TimedOut)?.map_err(|it| post_error(&it))?;
         let status = response.status();
+
+        // The body is read only so that the connection can be reused.
         let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES);
         let _ = timeout(BODY_TIMEOUT, body.collect()).await;
+
         if status.is_success() { Ok(()) } else { Err(PostError::Status(status.as_u16())) }
     }
 
@@ -130,8 +137,10 @@ fn is_closed_connection(error: &legacy::Error) -> bool {
 
 fn post_error(error: &legacy::Error) -> PostError {
     let cause = error.source().unwrap_or(error);
-    let of_connector = cause.downcast_ref::<PostError>().cloned();
-    of_connector.unwrap_or_else(|| PostError::Unreachable(cause.to_string()))
+    match cause.downcast_ref::<PostError>() {
+        Some(of_connector) => of_connector.clone(),
+        None => PostError::Unreachable(cause.to_string()),
+    }
 }
 
 fn build_request(
@@ -143,16 +152,25 @@ fn build_request(
     // Unlike `as_str`, `to_string` adds the slash that a URL such as `http://host?query` lacks.
     let path = uri.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
     let scheme = uri.scheme_str().ok_or(PostError::InvalidUrl)?;
+
     let mut request = Request::post(format!("{scheme}://{host}{path}")).header(HOST, host);
     if !user.is_empty() {
-        let credentials: Vec<u8> =
-            percent_decode_str(user).chain((!user.contains(':')).then_some(b':')).collect();
-        request =
-            request.header(AUTHORIZATION, format!("Basic {}", BASE64_STANDARD.encode(credentials)));
+        request = request.header(AUTHORIZATION, basic_authorization(user));
     }
-    let request =
-        headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
+    for (name, value) in headers {
+        request = request.header(name, value);
+    }
+
     request.body(Full::new(body)).map_err(|_| PostError::InvalidUrl)
+}
+
+/// The header for the part `USER[:PASSWORD]` of a URL.
+fn basic_authorization(user: &str) -> String {
+    let mut credentials: Vec<u8> = percent_decode_str(user).collect();
+    if !user.contains(':') {
+        credentials.push(b':');
+    }
+    format!("Basic {}", BASE64_STANDARD.encode(credentials))
 }
 
 #[cfg(test)]

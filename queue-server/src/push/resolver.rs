@@ -15,7 +15,7 @@ use super::error::PostError;
 /// Follows `/etc/hosts` and `/etc/resolv.conf`, as they are at the first lookup of a name.
 #[derive(Default)]
 pub(super) struct Resolver {
-    resolver: OnceLock<Result<TokioResolver, String>>,
+    resolver: OnceLock<Result<TokioResolver, PostError>>,
 }
 
 impl Resolver {
@@ -24,11 +24,13 @@ impl Resolver {
         if let Ok(address) = host.parse() {
             return Ok(vec![address]);
         }
+
         let resolver = self.resolver.get_or_init(|| build(of_system()));
-        let resolver = resolver.as_ref().map_err(|error| PostError::Unreachable(error.clone()))?;
+        let resolver = resolver.as_ref().map_err(PostError::clone)?;
+
         let addresses = resolver.lookup_ip(host).await;
-        let addresses =
-            addresses.map_err(|_| PostError::Unreachable(format!("{host} has no address")))?;
+        let addresses = addresses
+            .map_err(|error| PostError::Unreachable(format!("{host} has no address: {error}")))?;
         Ok(addresses.iter().collect())
     }
 
@@ -52,7 +54,7 @@ fn builder(config: ResolverConfig) -> ResolverBuilder<TokioRuntimeProvider> {
     TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
 }
 
-fn build(mut builder: ResolverBuilder<TokioRuntimeProvider>) -> Result<TokioResolver, String> {
+fn build(mut builder: ResolverBuilder<TokioRuntimeProvider>) -> Result<TokioResolver, PostError> {
     builder.options_mut().ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
-    builder.build().map_err(|error| error.to_string())
+    builder.build().map_err(|error| PostError::Unreachable(error.to_string()))
 }

@@ -7,9 +7,9 @@
 //!  webhook-signature  v1,BASE64(HMAC-SHA256(secret, id "." timestamp "." body)) per secret
 //! ```
 //!
-//! A secret may be bound to a *publisher key*. It then signs only what a holder of that key has signed,
-//! so the permission to publish is not enough to cause a signed push. The two are stored as one text, with
-//! a space between them. So nobody can remove the key and keep the secret.
+//! A secret may be bound to a *publisher key*. It then signs only messages that the publisher has signed with
+//! that key, so the permission to publish is not enough to cause a signed push. The two are stored as one text,
+//! with a space between them. So nobody can remove the key and keep the secret.
 //!
 //! Source: standardwebhooks.com.
 
@@ -41,8 +41,14 @@ pub(crate) fn bind_secret(secret: &str, publisher_key: &str) -> String {
     format!("{secret} {publisher_key}").trim_end().to_owned()
 }
 
+/// Whether a stored secret is bound to a publisher key.
+pub(crate) fn has_publisher_key(stored: &str) -> bool {
+    let (_, publisher_key) = split_secret(stored);
+    !publisher_key.is_empty()
+}
+
 /// The reverse of [`bind_secret`].
-pub(crate) fn split_secret(stored: &str) -> (&str, &str) {
+fn split_secret(stored: &str) -> (&str, &str) {
     stored.split_once(' ').unwrap_or((stored, ""))
 }
 
@@ -69,12 +75,14 @@ fn key_of(secret: &str) -> Option<Vec<u8>> {
 /// The value of the header `webhook-signature`: one signature for each secret. A subscription has
 /// two secrets while its secret is being rotated.
 pub(super) fn signatures(secrets: &[String], id: &str, timestamp_s: u64, body: &[u8]) -> String {
-    let signature = |secret: &String| {
-        let mac = Hmac::<Sha256>::new_from_slice(&key_of(secret)?).ok()?;
-        let mac = mac.chain_update(format!("{id}.{timestamp_s}.")).chain_update(body);
-        Some(format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes())))
-    };
-    secrets.iter().filter_map(signature).collect::<Vec<_>>().join(" ")
+    let signatures = secrets.iter().filter_map(|secret| signature(secret, id, timestamp_s, body));
+    signatures.collect::<Vec<_>>().join(" ")
+}
+
+fn signature(secret: &str, id: &str, timestamp_s: u64, body: &[u8]) -> Option<String> {
+    let mac = Hmac::<Sha256>::new_from_slice(&key_of(secret)?).ok()?;
+    let mac = mac.chain_update(format!("{id}.{timestamp_s}.")).chain_update(body);
+    Some(format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes())))
 }
 
 #[cfg(test)]

@@ -19,8 +19,9 @@ pub(crate) struct TlsClient(TlsConnector);
 impl TlsClient {
     /// Trusts the system's authorities and those in `files` (PEM). Fails if a file is unreadable or
     /// has no certificate.
-    pub(crate) fn new(files: &[PathBuf]) -> Result<Self, String> {
-        Ok(Self(Arc::new(tercet_tls::web_client_config(files)?).into()))
+    pub(crate) fn new(files: &[PathBuf]) -> Result<Self, tercet_tls::WebClientError> {
+        let config = tercet_tls::web_client_config(files)?;
+        Ok(Self(Arc::new(config).into()))
     }
 
     /// Performs the handshake with `host`. Fails with `Untrusted` if TLS rejects the peer, and with

@@ -1,11 +1,11 @@
-//! How many requests a subscriber gets at the same time.
+//! Adaptive concurrency: how many requests a subscriber gets at the same time.
 //!
-//! A subscriber that takes 200 ms needs 200 of them for 1,000 pushes a second. One that works on a single
-//! request at a time would let so many time out. So the number grows only while the answers are prompt.
+//! A subscriber that takes 200 ms needs 200 concurrent requests for 1,000 pushes a second. But if it works on
+//! one request at a time, that many would time out. So the window grows only while the answers are prompt.
 
 use std::time::Duration;
 
-/// The requests for a subscriber at first, and while it is slow.
+/// The initial window, and that of a slow subscriber.
 pub(super) const USUAL_CONCURRENCY: usize = 16;
 /// The longest time of a prompt answer.
 const PROMPT: Duration = Duration::from_secs(1);
@@ -23,8 +23,10 @@ impl Window {
         self.0
     }
 
-    /// Records how long an accepted request took, or that one has failed. A dead endpoint soon costs a single
-    /// connection. `running` requests were under way; a window that is not used does not grow.
+    /// Records how long an accepted request took, or with `None` that one has failed. A dead endpoint soon gets
+    /// only one request at a time.
+    ///
+    /// `running` is the number of requests that were in flight. A window that is not used does not grow.
     pub(super) fn record(&mut self, accepted_in: Option<Duration>, running: usize) {
         self.0 = match accepted_in {
             Some(time) if time <= PROMPT => (self.0 + 1).min(2 * running).max(USUAL_CONCURRENCY),

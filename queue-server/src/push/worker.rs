@@ -3,7 +3,7 @@
 //! visible messages.
 //!
 //! ```text
-//!  dispatcher ──> worker ──> receive ──> concurrent POSTs ──> ack or release
+//!  dispatcher ──> worker ──> receive ──> concurrent POSTs ──> ack or nack
 //!                    └── ends when it is idle; the dispatcher starts it again
 //! ```
 //!
@@ -27,7 +27,7 @@ use tercet_net::{Budget, BudgetPermit, SharedBudget};
 use tercet_queue_core::limits::MAX_BATCH;
 use tercet_queue_core::{
     Command, LeasedMessage, MessageRow, NotifyFormat, QueueId, QueueMachine, Reply, RetryStrategy,
-    SettleAction, Settlement, SubscriptionAttributes, SubscriptionEndpoint, TopicId,
+    SettleAction, Settlement, SubscriptionAttributes, SubscriptionEndpoint, TopicId, TopicOrigin,
 };
 use tercet_replica::{RaftGroup, View};
 use tokio::net::lookup_host;
@@ -51,13 +51,13 @@ use crate::sns::{self, SUBJECT, SnsNotification, links};
 const BURSTS_PER_SECOND: u32 = 10;
 /// Memory for the concurrent requests of a node. A team, or a topic without one, gets at most half.
 const MAX_PUSH_BYTES: usize = 256 * 1024 * 1024;
-/// A party that uses this much gets one request at a time for each subscription. So its slow
-/// subscribers leave room for the others.
+/// A party that has reserved this much gets one request at a time for each subscription. So its slow
+/// subscribers cannot starve its other ones.
 const CROWDED_BYTES: usize = MAX_PUSH_BYTES / 4;
-/// From this much on, its subscriptions get only the usual number of requests.
+/// From this much on, its subscriptions get at most [`USUAL_CONCURRENCY`] requests each.
 const BUSY_BYTES: usize = CROWDED_BYTES / 2;
-/// A request counts with its message, but at least with this. Until the message is read, it counts
-/// with the largest one that its topic allows.
+/// A request is charged the size of its message, but at least this. Until the message is read, it is
+/// charged the largest size that its topic allows.
 const MIN_BYTES_PER_PUSH: u32 = 64 * 1024;
 /// Longer than the timeout of a request, so that a message is never posted twice at the same time.
 const LEASE: Duration = POST_TIMEOUT.saturating_add(Duration::from_secs(15));
@@ -88,46 +88,54 @@ pub(crate) async fn run(
         () = resolve_nodes(&node, &filter, &configured_nodes, &mut addresses) => {}
         _ = stopped.wait_for(|stopped| *stopped) => return,
     }
-    let budget = Arc::new(SharedBudget::new(MAX_PUSH_BYTES, MAX_PUSH_BYTES / 2));
-    let replicas = node.replicas().cloned();
-    let pusher = {
-        let node = Arc::clone(&node);
-        let client = PushClient::new(filter.clone(), tls, Resolver::default());
-        move |shard| {
-            let (node, budget) = (Arc::clone(&node), Arc::clone(&budget));
-            Pusher { node, shard, client: client.clone(), budget }
-        }
-    };
-    let dispatchers = tercet_runtime::spawn(async move {
-        let Some(mut replicas) = replicas else { return };
-        // A dispatcher ends when its replica is closed. The shard may have a new one by then.
-        let (mut tasks, mut running) = (JoinSet::new(), BTreeSet::new());
-        loop {
-            let shards = replicas.borrow_and_update().clone();
-            for (id, shard) in shards.into_iter().filter(|(id, _)| running.insert(*id)) {
-                let pusher = pusher(shard);
-                tasks.spawn(async move {
-                    dispatch(pusher).await;
-                    id
-                });
-            }
-            tokio::select! {
-                Ok(()) = replicas.changed() => {}
-                Some(Ok(id)) = tasks.join_next() => { running.remove(&id); }
-                else => return,
-            }
-        }
-    });
+
+    let client = PushClient::new(filter.clone(), tls, Resolver::default());
+    let dispatchers = tercet_runtime::spawn(run_dispatchers(Arc::clone(&node), client));
     let resolver = tercet_runtime::spawn(async move {
         loop {
             sleep(RESOLVE_INTERVAL).await;
             resolve_nodes(&node, &filter, &configured_nodes, &mut addresses).await;
         }
     });
+
     // A closed channel means that the node is gone, so it stops the pushers too.
     let _ = stopped.wait_for(|stopped| *stopped).await;
     dispatchers.abort();
     resolver.abort();
+}
+
+/// Runs a dispatcher for each present and future replica of this node.
+async fn run_dispatchers(node: Arc<Node>, client: PushClient) {
+    let Some(mut replicas) = node.replicas().cloned() else { return };
+    let budget = Arc::new(SharedBudget::new(MAX_PUSH_BYTES, MAX_PUSH_BYTES / 2));
+
+    let mut tasks = JoinSet::new();
+    let mut running = BTreeSet::new();
+    loop {
+        let shards = replicas.borrow_and_update().clone();
+        for (id, shard) in shards {
+            if !running.insert(id) {
+                continue;
+            }
+            let pusher = Pusher {
+                shard,
+                client: client.clone(),
+                budget: Arc::clone(&budget),
+                node: Arc::clone(&node),
+            };
+            tasks.spawn(async move {
+                dispatch(pusher).await;
+                id
+            });
+        }
+
+        // A dispatcher ends when its replica is closed. The shard may have a new one by then.
+        tokio::select! {
+            Ok(()) = replicas.changed() => {}
+            Some(Ok(id)) = tasks.join_next() => { running.remove(&id); }
+            else => return,
+        }
+    }
 }
 
 /// Sets the current addresses of the cluster's nodes in the filter.
@@ -140,7 +148,8 @@ async fn resolve_nodes(
     let shards = node.replica().status();
     let members = shards.into_iter().flat_map(|shard| shard.members);
     let names: BTreeSet<String> =
-        members.map(|(_, address, _)| address).chain(configured_nodes.iter().cloned()).collect();
+        members.map(|member| member.address).chain(configured_nodes.iter().cloned()).collect();
+
     update_addresses(addresses, names).await;
     filter.set_nodes(addresses.values().flatten().copied().collect());
 }
@@ -171,13 +180,16 @@ struct Pusher {
 async fn dispatch(pusher: Pusher) {
     let workers = Arc::new(ActiveWorkers::default());
     let mut applied = pusher.shard.applied_index();
+
     loop {
         applied.mark_unchanged();
+        // Pushes are suspended after a restore.
         let ready = if pusher.shard.is_leader() && !pusher.shard.is_restored() {
             pusher.shard.read_stale(|view| view.machine.pushable()).unwrap_or_default()
         } else {
             Vec::new()
         };
+
         for queue in ready.into_iter().map(|pushable| pushable.queue) {
             if let Some(guard) = WorkerGuard::acquire(queue, &workers) {
                 let pusher = pusher.clone();
@@ -187,6 +199,7 @@ async fn dispatch(pusher: Pusher) {
                 });
             }
         }
+
         sleep(POLL_INTERVAL).await;
         tokio::select! {
             changed = applied.changed() => {
@@ -217,7 +230,11 @@ struct WorkerGuard {
 impl WorkerGuard {
     /// Returns `None` if the subscription already has a worker.
     fn acquire(queue: QueueId, workers: &Arc<ActiveWorkers>) -> Option<Self> {
-        workers.queues.lock().insert(queue).then(|| Self { queue, workers: Arc::clone(workers) })
+        let is_new = workers.queues.lock().insert(queue);
+        if !is_new {
+            return None;
+        }
+        Some(Self { queue, workers: Arc::clone(workers) })
     }
 }
 
@@ -261,34 +278,40 @@ impl Subscriber {
         node: &Node,
         cluster_id: u64,
     ) -> Option<Self> {
-        let status = view.machine.subscription_status(queue).filter(|it| !it.is_paused)?;
-        let bytes_per_push = status.max_message_bytes.max(MIN_BYTES_PER_PUSH);
-        let (topic_id, topic, name) = (status.topic, status.topic_name, status.name);
-        let (now, mut attributes, keys) = (view.now, status.attributes, &node.data_keys);
+        let status = view.machine.subscription_status(queue)?;
+        if status.is_paused {
+            return None;
+        }
+
+        let keys = &node.data_keys;
+        let mut attributes = status.attributes;
         if let SubscriptionEndpoint::Http { url } = &mut attributes.endpoint {
             *url = keys.decrypt(&attributes.sealed_url)?;
         }
+
         // A removed subscription may outlive its topic.
-        let of_topic = view
-            .machine
-            .topic_attributes(topic_id)
-            .map(|topic| topic.metadata.clone())
-            .unwrap_or_default();
+        let topic = view.machine.topic_attributes(status.topic);
+        let topic_metadata = topic.map(|topic| topic.metadata.clone()).unwrap_or_default();
         let policy = DeliveryPolicy::effective(
             attributes.strategy,
             attributes.metadata.entries(),
-            of_topic.entries(),
+            topic_metadata.entries(),
         );
-        let previous_secret = status.former_secret.filter(|(_, until)| now < *until);
-        let previous_secret = previous_secret.and_then(|(secret, _)| keys.decrypt(&secret));
-        let secrets =
-            std::iter::once(keys.decrypt(&attributes.secret)?).chain(previous_secret).collect();
+
+        let mut secrets = vec![keys.decrypt(&attributes.secret)?];
+        if let Some((former, until)) = status.former_secret
+            && view.now < until
+            && let Some(former) = keys.decrypt(&former)
+        {
+            secrets.push(former);
+        }
+
         Some(Self {
             queue,
-            topic_id,
-            topic,
-            bytes_per_push,
-            name,
+            topic_id: status.topic,
+            topic: status.topic_name,
+            bytes_per_push: status.max_message_bytes.max(MIN_BYTES_PER_PUSH),
+            name: status.name,
             attributes,
             secrets,
             policy,
@@ -317,24 +340,28 @@ impl Push {
     fn after_failure(&self, error: &PostError) -> SettleAction {
         let Subscriber { topic, name, attributes, policy, .. } = &*self.subscriber;
         tracing::debug!(%topic, subscription = %name, id = self.row.id.0, %error, "a push failed");
+
         let is_final = attributes.strategy == RetryStrategy::DeliveryPolicy && error.is_permanent();
+        if !is_final && let Some(delay) = policy.retry_delay(self.delivery.attempts.failed) {
+            let delay_ms = delay.as_millis().try_into().unwrap_or(0);
+            return SettleAction::Nack { delay_ms, failed: true };
+        }
+
+        // A notice about the subscription was not published by anybody, so it does not become a dead letter.
         let is_notice =
             self.row.published.as_ref().is_some_and(|origin| origin.announces.is_some());
-        match policy.retry_delay(self.delivery.attempts.failed).filter(|_| !is_final) {
-            Some(delay) => SettleAction::Release {
-                delay_ms: delay.as_millis().try_into().unwrap_or(0),
-                failed: true,
-            },
-            // Nobody has published it, so it is no dead letter.
-            None if is_notice => SettleAction::Ack,
-            None => SettleAction::Reject,
-        }
+        if is_notice { SettleAction::Ack } else { SettleAction::Reject }
+    }
+
+    /// The id that the subscriber sees. A notice about the subscription has only that of its own message.
+    const fn public_id(&self, published: &TopicOrigin) -> u64 {
+        if published.announces.is_some() { self.row.id.0 } else { published.id.0 }
     }
 }
 
 /// What has become of a push.
 struct FinishedPush {
-    /// `None` leaves the message to the end of its lease.
+    /// With `None` the message is pushed again when its lease ends.
     settlement: Option<Settlement>,
     /// How long the subscriber took to accept it, or `None` if it did not.
     accepted_in: Option<Duration>,
@@ -343,15 +370,21 @@ struct FinishedPush {
 /// Reserves `bytes` of a party's share for each of up to `count` further requests of a subscription
 /// that has `running` ones.
 fn reserve(share: &Budget, bytes: usize, count: usize, running: usize) -> Vec<BudgetPermit> {
-    let permits = (running..running + count).map_while(|earlier| {
-        let limit = match earlier {
+    let mut permits = Vec::new();
+    for earlier_requests in running..running + count {
+        let limit = match earlier_requests {
             0 => usize::MAX,
             1..USUAL_CONCURRENCY => CROWDED_BYTES,
             _ => BUSY_BYTES,
         };
-        (share.used_bytes() < limit).then(|| share.hold(bytes))?
-    });
-    permits.collect()
+        if share.used_bytes() >= limit {
+            break;
+        }
+
+        let Some(permit) = share.try_reserve(bytes) else { break };
+        permits.push(permit);
+    }
+    permits
 }
 
 /// Waits a moment for a push, and returns all that have finished.
@@ -363,9 +396,10 @@ async fn finished_pushes(running: &mut JoinSet<FinishedPush>) -> Vec<FinishedPus
 
 impl Pusher {
     /// Posts messages until none is visible. A message that cannot be read, acknowledged or
-    /// released is delivered again when its lease expires.
+    /// nacked is delivered again when its lease expires.
     async fn work(&self, queue: QueueId) {
         let Some(cluster_id) = self.node.cluster_id() else { return sleep(RETRY_PAUSE).await };
+
         let mut running = JoinSet::new();
         let mut window = Window::default();
         let mut paused_until = Instant::now();
@@ -418,15 +452,16 @@ impl Pusher {
         if count == 0 || !self.has_ready(queue) {
             return Vec::new();
         }
+
         let found =
             self.shard.read_stale(|view| Subscriber::find(view, queue, &self.node, cluster_id));
         let Ok(Some(subscriber)) = found else { return Vec::new() };
 
         let rate = subscriber.policy.max_rate().map_or(u32::MAX, NonZeroU32::get);
         let count = count.min(MAX_BATCH).min(rate.div_ceil(BURSTS_PER_SECOND) as usize);
-        let share = self
-            .budget
-            .of(&self.node.quotas.party_of(subscriber.attributes.subscriber(&subscriber.topic)));
+
+        let party = self.node.quotas.party_of(subscriber.attributes.subscriber(&subscriber.topic));
+        let share = self.budget.of(&party);
         let permits = reserve(&share, subscriber.bytes_per_push as usize, count, running);
         self.receive(&Arc::new(subscriber), permits).await
     }
@@ -438,124 +473,158 @@ impl Pusher {
     /// Leases and reads up to one message for each permit.
     async fn receive(&self, subscriber: &Arc<Subscriber>, permits: Vec<BudgetPermit>) -> Vec<Push> {
         let count = u32::try_from(permits.len()).unwrap_or(0);
-        let lease_ms = u64::try_from(LEASE.as_millis()).ok();
         if count == 0 {
             return Vec::new();
         }
-        let command = Command::Receive { queue: subscriber.queue, count, lease_ms };
-        let proposed = self.node.quotas.propose(&self.shard, RequestId::NONE, &command).await;
-        let Ok(proposed) = proposed else { return Vec::new() };
-        let Ok(applied) = self.shard.wait_for_reply(proposed.reply).await else {
+
+        let Some(deliveries) = self.propose_receive(subscriber.queue, count).await else {
             return Vec::new();
         };
-        let Reply::Received { deliveries, .. } = applied.reply else { return Vec::new() };
-        let stored = match self.shard.read_stale(|view| {
-            let rows = self.node.data_keys.opened(view.rows);
-            let stored = view.machine.delivered(&rows, subscriber.queue, &deliveries);
-            stored.map(|stored| (!rows.lacks_key()).then_some(stored))
-        }) {
-            Ok(Ok(Some(stored))) => stored,
-            Ok(Ok(None)) => {
-                // That is no attempt. The pause keeps this from spinning until the node has the key.
-                tokio::time::sleep(MISSING_KEY_PAUSE).await;
-                let receipts = deliveries.iter().map(|delivery| delivery.receipt);
-                let command =
-                    Command::settle_each(subscriber.queue, receipts, SettleAction::Return);
-                let _ = self.shard.propose(RequestId::NONE, &command).await;
-                return Vec::new();
-            }
-            Ok(Err(failure)) => {
-                tracing::error!(%failure, "cannot read the messages for a subscriber");
-                return Vec::new();
-            }
-            Err(_) => return Vec::new(),
+        let Some(stored) = self.read(subscriber.queue, &deliveries).await else {
+            return Vec::new();
         };
-        // Messages that were deleted meanwhile are omitted.
-        let push =
-            |((delivery, stored), mut permit): ((LeasedMessage, Option<_>), BudgetPermit)| {
-                let (row, body): (MessageRow, Bytes) = stored?;
-                permit.shrink_to(body.len().max(MIN_BYTES_PER_PUSH as usize));
-                Some(Push {
-                    subscriber: Arc::clone(subscriber),
-                    delivery,
-                    row,
-                    body,
-                    _permit: permit,
-                })
-            };
-        deliveries.into_iter().zip(stored).zip(permits).filter_map(push).collect()
+
+        let mut pushes = Vec::with_capacity(deliveries.len());
+        for ((delivery, stored), mut permit) in deliveries.into_iter().zip(stored).zip(permits) {
+            // Messages that were deleted meanwhile are omitted.
+            let Some((row, body)) = stored else { continue };
+            permit.shrink_to(body.len().max(MIN_BYTES_PER_PUSH as usize));
+            pushes.push(Push {
+                subscriber: Arc::clone(subscriber),
+                delivery,
+                row,
+                body,
+                _permit: permit,
+            });
+        }
+        pushes
     }
 
-    async fn to_post(&self, Push { subscriber, row, body, .. }: &Push) -> Result<Post, Unsigned> {
-        let ((body, attributes), published) =
-            (row.split_body(body.clone()), row.published.as_ref().ok_or(Unsigned::Failed)?);
-        let Subscriber { topic, name, attributes: settings, secrets, .. } = &**subscriber;
-        // A message about the subscription itself was not published.
-        let id = if published.announces.is_some() { row.id.0 } else { published.id.0 };
-        if !settings.is_of_sns() {
-            let notification = Notification {
-                topic: topic.clone(),
-                subscription: name.clone(),
-                message_id: id,
-                tags: published.tags.clone(),
-                headers: row.headers.clone(),
-                published_ms: row.sent.0,
-                body,
-                is_simplified: settings.format == NotifyFormat::Simplified,
-            };
-            let now_s = self.node.replica().clock().real_time_ms() / 1_000;
-            let secrets = notification.usable_secrets(secrets);
-            if secrets.is_empty() {
-                return Err(Unsigned::Forged);
-            }
-            return Ok(notification.to_post(&secrets, now_s));
+    /// Returns `None` if no message was leased, for whatever reason.
+    async fn propose_receive(&self, queue: QueueId, count: u32) -> Option<Vec<LeasedMessage>> {
+        let lease_ms = u64::try_from(LEASE.as_millis()).ok();
+        let command = Command::Receive { queue, count, lease_ms };
+
+        let proposed =
+            self.node.quotas.propose(&self.shard, RequestId::NONE, &command).await.ok()?;
+        match self.shard.wait_for_reply(proposed.reply).await.ok()?.reply {
+            Reply::Received { deliveries, .. } => Some(deliveries),
+            _ => None,
         }
+    }
+
+    /// Reads the row and the body of each leased message that still exists. If this node lacks a data key, it
+    /// returns all messages to the queue instead.
+    async fn read(
+        &self,
+        queue: QueueId,
+        deliveries: &[LeasedMessage],
+    ) -> Option<Vec<Option<(MessageRow, Bytes)>>> {
+        let read = self.shard.read_stale(|view| {
+            let rows = self.node.data_keys.opened(view.rows);
+            let stored = view.machine.delivered(&rows, queue, deliveries);
+            (stored, rows.lacks_key())
+        });
+        let (stored, lacks_key) = read.ok()?;
+        let stored = match stored {
+            Ok(stored) => stored,
+            Err(failure) => {
+                tracing::error!(%failure, "cannot read the messages for a subscriber");
+                return None;
+            }
+        };
+
+        if lacks_key {
+            // A return counts as no attempt. The pause prevents a busy loop until the node has the key.
+            sleep(MISSING_KEY_PAUSE).await;
+            let receipts = deliveries.iter().map(|delivery| delivery.receipt);
+            let command = Command::settle_each(queue, receipts, SettleAction::Return);
+            let _ = self.shard.propose(RequestId::NONE, &command).await;
+            return None;
+        }
+        Some(stored)
+    }
+
+    /// Builds and signs the request for a message, in the format of its subscription.
+    async fn to_post(&self, push: &Push) -> Result<Post, Unsigned> {
+        let published = push.row.published.as_ref().ok_or(Unsigned::Failed)?;
+        if push.subscriber.attributes.is_of_sns() {
+            self.to_sns_post(push, published).await
+        } else {
+            self.to_cmq_post(push, published)
+        }
+    }
+
+    fn to_cmq_post(&self, push: &Push, published: &TopicOrigin) -> Result<Post, Unsigned> {
+        let Push { subscriber, row, .. } = push;
+        let (body, _) = row.split_body(push.body.clone());
+        let notification = Notification {
+            topic: subscriber.topic.clone(),
+            subscription: subscriber.name.clone(),
+            message_id: push.public_id(published),
+            tags: published.tags.clone(),
+            headers: row.headers.clone(),
+            published_ms: row.sent.0,
+            body,
+            is_simplified: subscriber.attributes.format == NotifyFormat::Simplified,
+        };
+
+        let now_s = self.node.replica().clock().real_time_ms() / 1_000;
+        let secrets = notification.usable_secrets(&subscriber.secrets);
+        if secrets.is_empty() {
+            return Err(Unsigned::Forged);
+        }
+        Ok(notification.to_post(&secrets, now_s))
+    }
+
+    async fn to_sns_post(&self, push: &Push, published: &TopicOrigin) -> Result<Post, Unsigned> {
+        let Push { subscriber, row, .. } = push;
+        let Subscriber { topic, name, attributes: settings, secrets, .. } = &**subscriber;
+        let (body, attributes) = row.split_body(push.body.clone());
+        let subject = row.headers.iter().find(|header| header.name == SUBJECT);
+        let server_url = settings.metadata.entries().get(&sns::metadata_key(links::SERVER_URL));
+        let announces = match (published.announces, secrets.first()) {
+            (Some(state), Some(secret)) => Some((state, links::token(name, secret, false))),
+            _ => None,
+        };
+
         let notification = SnsNotification {
-            message_id: sns::message_uuid(subscriber.cluster_id, row.sent.0, id),
+            message_id: sns::message_uuid(
+                subscriber.cluster_id,
+                row.sent.0,
+                push.public_id(published),
+            ),
             topic_arn: sns::topic_arn(&published.topic_arn, sns::DEFAULT_REGION, topic),
             subscription: name.clone(),
-            subject: row
-                .headers
-                .iter()
-                .find(|header| header.name == SUBJECT)
-                .map(|header| header.value.clone()),
+            subject: subject.map(|header| header.value.clone()),
             body,
             attributes,
             published_ms: row.sent.0,
             sequence: None,
             signature: published.signature,
-            announces: published
-                .announces
-                .zip(secrets.first())
-                .map(|(state, secret)| (state, links::token(name, secret, false))),
+            announces,
             cancel_token: secrets.first().map(|secret| links::token(name, secret, true)),
-            server_url: settings
-                .metadata
-                .entries()
-                .get(&sns::metadata_key(links::SERVER_URL))
-                .cloned(),
+            server_url: server_url.cloned(),
         };
+
+        // A notice about the subscription always has the JSON envelope.
         let is_raw = settings.format == NotifyFormat::SnsRaw && published.announces.is_none();
         let headers = sns_headers(&notification, is_raw, subscriber.policy.content_type());
-        let body = if is_raw {
-            notification.body
-        } else {
-            self.node
-                .notifier
-                .write(&self.node.quotas.party_of(settings.subscriber(topic)), &notification)
-                .await
-                .ok_or(Unsigned::Failed)?
-                .into()
-        };
-        Ok(Post { headers, body })
+        if is_raw {
+            return Ok(Post { headers, body: notification.body });
+        }
+
+        let party = self.node.quotas.party_of(settings.subscriber(topic));
+        let json = self.node.notifier.write(&party, &notification).await.ok_or(Unsigned::Failed)?;
+        Ok(Post { headers, body: json.into() })
     }
 
     /// Posts a message, and decides how it is settled.
     async fn deliver(self, push: Push) -> FinishedPush {
         let Subscriber { topic, topic_id, name, attributes, .. } = &*push.subscriber;
         let SubscriptionEndpoint::Http { url } = &attributes.endpoint else {
-            // The endpoint was changed to a queue. The state machine forwards released messages to it.
-            return push.finish(SettleAction::Release { delay_ms: 0, failed: false }, None);
+            // The endpoint was changed to a queue. The state machine forwards nacked messages to it.
+            return push.finish(SettleAction::Nack { delay_ms: 0, failed: false }, None);
         };
 
         let counters = self.node.request_counters();
@@ -585,16 +654,18 @@ impl Pusher {
         push.finish(SettleAction::Ack, Some(began.elapsed()))
     }
 
-    /// Proposes acks and releases through the current leader, and retries while the lease lasts.
+    /// Proposes acks and nacks through the current leader, and retries while the lease lasts.
     /// Both are idempotent. If no attempt succeeds, the message is posted again when its lease
     /// expires.
     async fn settle(&self, queue: QueueId, settlements: &[Settlement]) {
         let command = Command::Settle { queue, settlements: settlements.to_vec() };
-        let deadline = Instant::now() + LEASE.saturating_sub(POST_TIMEOUT);
-        let time_left = || deadline.saturating_duration_since(Instant::now());
-        while let Err(error) =
-            self.shard.propose_via_leader(RequestId::NONE, &command, time_left()).await
-        {
+        let deadline = Instant::now() + (LEASE - POST_TIMEOUT);
+
+        loop {
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            let proposal = self.shard.propose_via_leader(RequestId::NONE, &command, time_left);
+            let Err(error) = proposal.await else { return };
+
             if Instant::now() >= deadline {
                 tracing::debug!(%error, "cannot settle a push; it will be repeated");
                 return;

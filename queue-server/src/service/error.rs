@@ -144,6 +144,8 @@ const _: () = assert!(Refusal::MessageMissing.number() == MESSAGE_MISSING);
 const _: () = assert!(Refusal::QueueMissing.number() == QUEUE_MISSING);
 const _: () = assert!(Refusal::DeadLetterQueueMissing.number() == DEAD_LETTER_QUEUE_MISSING);
 const _: () = assert!(ServiceRefusal::PermissionDenied.number() == PERMISSION_DENIED);
+const _: () = assert!(ServiceRefusal::KeyNeeded.number() == tercet_proto::outcome::KEY_NEEDED);
+const _: () = assert!(ServiceRefusal::KeyWrong.number() == tercet_proto::outcome::KEY_WRONG);
 const _: () = assert!(ServiceRefusal::QueueNotFound.number() == NAME_UNKNOWN);
 
 impl ServiceRefusal {
@@ -163,8 +165,8 @@ pub(crate) fn ensure_honoured(is_honoured: bool, reason: &str) -> ServiceResult<
     if is_honoured { Ok(()) } else { Err(ServiceRefusal::FieldUnusable.because(reason)) }
 }
 
-/// Fails a batch that has achieved nothing. A program that sends one entry seldom reads the fields of
-/// a success. Each result is a refusal's number, or 0, and its text.
+/// Fails a batch in which every entry was refused, because a program that sends a single entry seldom
+/// checks its result. Each result is a refusal's number, or 0 for a success, and its text.
 pub(crate) fn ensure_any_success<'a>(
     results: impl Iterator<Item = (u32, &'a String)> + Clone,
 ) -> ServiceResult<()> {
@@ -172,14 +174,14 @@ pub(crate) fn ensure_any_success<'a>(
         return Ok(());
     }
 
-    // The highest number, so that a forgotten decision hides no conflicting one.
+    // The highest number wins, so that "the decision is unknown" cannot hide "it conflicts with another".
     let Some((refusal, text)) = results.max() else { return Ok(()) };
     let number = u16::try_from(refusal).map_err(ServiceError::unknown)?;
     Err(ServiceError::Refused { number, text: text.clone() })
 }
 
-/// Refuses a call that uses a feature which some node lacks. It is a refusal and no reason to retry, so the
-/// calls that are merged with it go on alone.
+/// Refuses a call that uses a feature which some node lacks. This is a refusal and not a retryable error, so
+/// the other calls of its batch are retried unbatched.
 pub(crate) fn ensure_upgraded(is_supported: bool) -> ServiceResult<()> {
     let reason = "this needs a higher feature level, which the cluster gets when every node runs the newer release";
     ensure_honoured(is_supported, reason)
@@ -189,8 +191,7 @@ impl ServiceError {
     /// Not applied; the caller may repeat the call at once.
     #[expect(clippy::needless_pass_by_value, reason = "it fits into map_err")]
     pub(crate) fn not_applied(text: impl ToString) -> Self {
-        let hint = Hint { retry_after: Some(RETRY_AFTER), ..Hint::default() };
-        Self::NotApplied { text: text.to_string(), hint }
+        Self::NotApplied { text: text.to_string(), hint: retry_hint(RETRY_AFTER) }
     }
 
     #[expect(clippy::needless_pass_by_value, reason = "it fits into map_err")]
@@ -198,7 +199,7 @@ impl ServiceError {
         Self::Unknown { text: text.to_string(), hint: Hint::default() }
     }
 
-    /// The text up to its first quotation, which may be a receipt or a part of a message.
+    /// The text for the log. It ends at the first quotation, which may be a receipt or a part of a message.
     pub(in crate::service) fn for_log(&self) -> String {
         let text = self.to_string();
         match text.split_once('"') {
@@ -256,7 +257,6 @@ impl ServiceError {
     /// Whether the call was refused, was not applied, or may have been applied. The outcome is
     /// written to the gRPC trailers and to the audit log.
     pub(crate) fn outcome(&self) -> Outcome {
-        let retry_hint = |retry_after| Hint { retry_after: Some(retry_after), ..Hint::default() };
         match self {
             Self::Refused { number, .. } => Outcome::Refused { number: *number },
             Self::NotLeader { leader: Some(leader) } => {
@@ -274,6 +274,10 @@ impl ServiceError {
     }
 }
 
+fn retry_hint(retry_after: Duration) -> Hint {
+    Hint { retry_after: Some(retry_after), ..Hint::default() }
+}
+
 impl From<ServiceRefusal> for ServiceError {
     fn from(refusal: ServiceRefusal) -> Self {
         refusal.because(refusal)
@@ -287,8 +291,8 @@ impl From<Refusal> for ServiceError {
 }
 
 impl From<InvalidControl> for ServiceError {
-    fn from(InvalidControl(text): InvalidControl) -> Self {
-        ServiceRefusal::ControlInvalid.because(text)
+    fn from(error: InvalidControl) -> Self {
+        ServiceRefusal::ControlInvalid.because(error)
     }
 }
 
@@ -334,6 +338,7 @@ impl From<Reply> for ServiceError {
         if let Reply::Refused(refusal) = reply {
             return refusal.into();
         }
+
         tracing::error!(?reply, "the state machine returned an unexpected reply");
         Self::unknown("the state machine returned an unexpected reply")
     }
@@ -362,10 +367,7 @@ impl From<ProposeError> for ServiceError {
             ProposeError::Refused(refusal) => refusal.into(),
             ProposeError::NotLeader { leader } => leader.into(),
             ProposeError::NotApplied(reason) => Self::not_applied(reason),
-            ProposeError::Unknown(text) => {
-                let hint = Hint { retry_after: Some(RETRY_AFTER), ..Hint::default() };
-                Self::Unknown { text, hint }
-            }
+            ProposeError::Unknown(text) => Self::Unknown { text, hint: retry_hint(RETRY_AFTER) },
         }
     }
 }
@@ -403,40 +405,35 @@ impl From<ServiceError> for Status {
     }
 }
 
+/// The gRPC codes of the service's own refusals. All others are `InvalidArgument`.
+const GRPC_CODES: [(ServiceRefusal, Code); 12] = [
+    (ServiceRefusal::ClusterKeyMissing, Code::FailedPrecondition),
+    (ServiceRefusal::TooManyKeys, Code::ResourceExhausted),
+    (ServiceRefusal::QueueQuotaExceeded, Code::ResourceExhausted),
+    (ServiceRefusal::StorageQuotaExceeded, Code::ResourceExhausted),
+    (ServiceRefusal::QueueNotFound, Code::NotFound),
+    (ServiceRefusal::KeyMissing, Code::NotFound),
+    (ServiceRefusal::QuotaMissing, Code::NotFound),
+    (ServiceRefusal::KeyExists, Code::AlreadyExists),
+    (ServiceRefusal::KeyNeeded, Code::Unauthenticated),
+    (ServiceRefusal::CredentialsMalformed, Code::Unauthenticated),
+    (ServiceRefusal::KeyWrong, Code::Unauthenticated),
+    (ServiceRefusal::PermissionDenied, Code::PermissionDenied),
+];
+
 /// The gRPC code of a refusal.
 fn grpc_code(number: u16) -> Code {
-    let is_one_of =
-        |refusals: &[ServiceRefusal]| refusals.iter().any(|known| known.number() == number);
     if let Some(refusal) = Refusal::ALL.iter().find(|known| known.number() == number) {
-        grpc_code_of_machine_refusal(*refusal)
-    } else if number == REQUEST_TOO_OLD || is_one_of(&[ServiceRefusal::ClusterKeyMissing]) {
-        Code::FailedPrecondition
-    } else if number == TOO_MANY_SESSIONS
-        || is_one_of(&[
-            ServiceRefusal::TooManyKeys,
-            ServiceRefusal::QueueQuotaExceeded,
-            ServiceRefusal::StorageQuotaExceeded,
-        ])
-    {
-        Code::ResourceExhausted
-    } else if is_one_of(&[
-        ServiceRefusal::QueueNotFound,
-        ServiceRefusal::KeyMissing,
-        ServiceRefusal::QuotaMissing,
-    ]) {
-        Code::NotFound
-    } else if is_one_of(&[ServiceRefusal::KeyExists]) {
-        Code::AlreadyExists
-    } else if is_one_of(&[
-        ServiceRefusal::KeyNeeded,
-        ServiceRefusal::CredentialsMalformed,
-        ServiceRefusal::KeyWrong,
-    ]) {
-        Code::Unauthenticated
-    } else if is_one_of(&[ServiceRefusal::PermissionDenied]) {
-        Code::PermissionDenied
-    } else {
-        Code::InvalidArgument
+        return grpc_code_of_machine_refusal(*refusal);
+    }
+    if let Some((_, code)) = GRPC_CODES.iter().find(|(known, _)| known.number() == number) {
+        return *code;
+    }
+
+    match number {
+        REQUEST_TOO_OLD => Code::FailedPrecondition,
+        TOO_MANY_SESSIONS => Code::ResourceExhausted,
+        _ => Code::InvalidArgument,
     }
 }
 

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Requests and replies are the messages of `tercet_proto::queue::v1` and `tercet_proto::admin::v1`. A request
-//! for a queue or a topic runs at the leader of the shard that holds it. The leader's reply or
+//! for a queue or a topic runs at the leader of the shard that contains it. The leader's reply or
 //! refusal reaches the caller unchanged.
 //!
 //! An operation is a function. One that takes a `ShardLeader` runs *in* a shard, on its leader, and
@@ -25,8 +25,8 @@
 //! | `flows` | listing, pausing and cutting whatever moves messages by itself |
 //! | `messages`, `topics` | the operations on these subjects |
 //! | `queues` | the operations on queues, which the others use to look up a target |
-//! | `leader` | the way of a call to the leader of its shard, and proposals there |
-//! | `state` | [`QueueService`], which holds the parts |
+//! | `leader` | routing, batching and forwarding calls to the leader of a shard, and proposing there |
+//! | `state` | [`QueueService`], which owns the parts |
 //! | `parts` | routes, waiting receives, quotas, turns, matchers, shedding; each with private state |
 //! | `metrics`, `convert`, `access`, `error` | counters, data types, callers and errors |
 //!

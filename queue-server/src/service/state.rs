@@ -9,11 +9,11 @@ use tokio::time::sleep;
 use crate::node::Node;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::metrics::request_durations::RequestDurations;
+use crate::service::parts::batchers::Batchers;
 use crate::service::parts::duplicates::Duplicates;
 use crate::service::parts::leaderless_shards::LeaderlessShards;
 use crate::service::parts::load_shedding::LoadShedder;
 use crate::service::parts::matchers::Matchers;
-use crate::service::parts::mergers::Mergers;
 use crate::service::parts::name_locks::NameLocks;
 use crate::service::parts::problem_list::{ProblemList, ShardScans};
 use crate::service::parts::reached_limits::ReachedLimits;
@@ -22,7 +22,7 @@ use crate::service::parts::router::Router;
 use crate::service::parts::taps::Taps;
 use crate::service::parts::waiters::Waiters;
 
-/// How often the parts forget deleted queues and topics.
+/// How often the parts evict what they have cached about deleted queues and topics.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The service of this node.
@@ -39,7 +39,7 @@ pub(super) struct WeakService {
 struct Parts {
     router: Router,
     waiters: Arc<Waiters>,
-    mergers: Mergers,
+    batchers: Batchers,
     matchers: Matchers,
     name_locks: NameLocks,
     leaderless_shards: LeaderlessShards,
@@ -57,7 +57,7 @@ impl QueueService {
     pub(crate) fn new(node: Arc<Node>) -> Self {
         let parts = Parts {
             waiters: Arc::default(),
-            mergers: Mergers::default(),
+            batchers: Batchers::default(),
             duplicates: OnceLock::new(),
             resets: Resets::default(),
             name_locks: NameLocks::default(),
@@ -92,11 +92,13 @@ impl QueueService {
 
     /// Fails as not applied if the node is ending its waits and connections.
     pub(crate) fn check_not_closing(&self) -> ServiceResult<()> {
-        let is_closing = self.node().shutdown().is_closing();
-        if is_closing { Err(ServiceError::not_applied("the node is stopping")) } else { Ok(()) }
+        if self.node().shutdown().is_closing() {
+            return Err(ServiceError::not_applied("the node is stopping"));
+        }
+        Ok(())
     }
 
-    /// Periodically forgets what belongs to deleted queues and topics, or is unused. It never ends.
+    /// Periodically evicts what belongs to deleted queues and topics, or is unused. It never ends.
     pub(crate) async fn prune(self) {
         loop {
             sleep(PRUNE_INTERVAL).await;
@@ -113,7 +115,7 @@ impl QueueService {
         WeakService { parts: Arc::downgrade(&self.parts) }
     }
 
-    /// From now on some deleted messages come again. It is only for `tercet dev --chaos`.
+    /// From now on some deleted messages are delivered again. It is only for `tercet dev --chaos`.
     pub(crate) fn make_duplicates(&self, seed: u64) {
         self.parts.duplicates.get_or_init(|| Duplicates::new(seed));
     }
@@ -130,8 +132,8 @@ impl QueueService {
         &self.parts.router
     }
 
-    pub(super) fn mergers(&self) -> &Mergers {
-        &self.parts.mergers
+    pub(super) fn batchers(&self) -> &Batchers {
+        &self.parts.batchers
     }
 
     pub(super) fn waiters(&self) -> &Arc<Waiters> {

@@ -45,6 +45,7 @@ impl TestNode {
         let config = Config::try_parse_from(std::iter::once("queue-server").chain(args));
         let mut config = config.expect("the flags are valid");
         config.shards = shards;
+
         let listeners = Arc::new(TlsListeners::new(&config).expect("there are no certificates"));
         let replica =
             RaftNode::open(replica_config(&config, &listeners)).expect("the folder is new");
@@ -55,6 +56,7 @@ impl TestNode {
             LOCAL_CLUSTER_KEY.clone(),
             tercet_backup::BackupKeys::default(),
         ));
+
         (Self { service: QueueService::new(node), config: config.clone() }, config)
     }
 
@@ -69,6 +71,7 @@ impl TestNode {
         let node = test_node.service.node();
         node.open_shards(&config).await.expect("the shards open");
         tercet_runtime::spawn(super::DataKeyKeeper::new(Arc::clone(node), &config.data).run());
+
         let until = Instant::now() + Duration::from_secs(20);
         while !node.not_ready_reasons().is_empty() {
             assert!(Instant::now() < until, "{:?}", node.not_ready_reasons());

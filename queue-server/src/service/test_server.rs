@@ -6,7 +6,9 @@ mod workers;
 use std::time::Duration;
 
 use tercet_machine::{RequestId, TimestampMs};
-use tercet_proto::admin::v1::{DeleteQuotaRequest, ListQuotasRequest, RevokeKeyRequest};
+use tercet_proto::admin::v1::{
+    DeleteQuotaRequest, FlowChoice, ListQuotasRequest, RevokeKeyRequest,
+};
 use tercet_proto::queue::v1::{
     DeleteQueueRequest, DeleteTopicRequest, QueueAttributes, UnsubscribeRequest,
 };
@@ -18,18 +20,18 @@ use tokio::time::sleep;
 use self::workers::Workers;
 use crate::service::access::caller::{Caller, DEV_CALLER, Origin};
 use crate::service::convert::wire_attributes;
-use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::error::ServiceResult;
 use crate::service::messages::schedules::run_due_schedules;
 use crate::service::metrics::samples::sample_now;
 use crate::service::state::QueueService;
 
-/// How often running pushes are looked at.
+/// How often an advance checks whether the running pushes have ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How far the time of a shard may be behind the clock that it has just followed.
 const ROUNDING_MS: u64 = 2;
 
-/// Moves the clock ahead. It stops at each time at which something is due, until that has happened.
-/// If the future is dropped, the clock stays where it is then.
+/// Moves the clock ahead by `by_ms`. It stops at each time at which something is due, until that work is
+/// done. If the future is dropped, the clock stays where it is then.
 pub(crate) async fn advance_clock(service: &QueueService, by_ms: u64) {
     let clock = service.node().replica().clock();
     // The graphs and the list of problems must see that the time has passed.
@@ -46,19 +48,22 @@ pub(crate) async fn advance_clock(service: &QueueService, by_ms: u64) {
         if left_ms == 0 {
             break;
         }
+
         let shards = service.node().shards();
         let gaps_ms = shards.iter().filter_map(|it| time_to_next_work_ms(it, finished_until));
         let step_ms = gaps_ms.fold(left_ms, u64::min);
         clock.set_advance_ms(clock.advance_ms() + step_ms);
         left_ms -= step_ms;
     }
+
     run_in_place(|| sample_now(service.node(), 0));
     if let Some(directory) = service.node().directory() {
         directory.catch_up_with_clock().await;
     }
 }
 
-/// The real time goes on meanwhile, so the next work may be due already.
+/// The time until the next work of a shard is due. It is at least 1, because the real time goes on, so the
+/// work may be due already.
 fn time_to_next_work_ms(
     shard: &RaftGroup<QueueMachine>,
     finished_until: TimestampMs,
@@ -79,8 +84,9 @@ async fn finish_due_work(service: &QueueService) {
             if run_due_schedules(service, &shard).await {
                 continue;
             }
-            if has_ticked && !had_pushes && shard.with_machine(QueueMachine::has_pushes) != Ok(true)
-            {
+
+            let has_pushes = had_pushes || shard.with_machine(QueueMachine::has_pushes) == Ok(true);
+            if has_ticked && !has_pushes {
                 break;
             }
             sleep(POLL_INTERVAL).await;
@@ -111,35 +117,56 @@ fn consumed_queues(service: &QueueService) -> Vec<(String, QueueAttributes)> {
 pub(crate) async fn reset(service: &QueueService) -> ServiceResult<()> {
     let caller = &Caller::keyless(DEV_CALLER, Origin::LOCAL);
     let consumed = consumed_queues(service);
+
     for shard in service.node().shards() {
         delete_topics(service, caller, &shard).await?;
-        let names = |it: &QueueMachine| it.queue_names().map(|(_, name)| name.to_owned()).collect();
-        let queues: Vec<String> = shard.with_machine(names)?;
-        for queue in queues {
-            or_missing(service.call(caller, DeleteQueueRequest { request: None, queue }).await)?;
-        }
+        delete_queues(service, caller, &shard).await?;
     }
+    delete_quotas(service, caller).await?;
+    revoke_keys(service, caller).await?;
+
+    service.resets().consumed_queues.lock().await.on_reset(consumed);
+    if let Some(duplicates) = service.duplicates() {
+        duplicates.restart();
+    }
+
+    service.node().replica().clock().set_advance_ms(0);
+    service.router().directory()?.catch_up_with_clock().await;
+    finish_due_work(service).await;
+    Ok(())
+}
+
+async fn delete_queues(
+    service: &QueueService,
+    caller: &Caller,
+    shard: &RaftGroup<QueueMachine>,
+) -> ServiceResult<()> {
+    let queues: Vec<String> = shard
+        .with_machine(|machine| machine.queue_names().map(|(_, name)| name.to_owned()).collect())?;
+
+    for queue in queues {
+        or_missing(service.call(caller, DeleteQueueRequest { request: None, queue }).await)?;
+    }
+    Ok(())
+}
+
+async fn delete_quotas(service: &QueueService, caller: &Caller) -> ServiceResult<()> {
     let quotas = service.call(caller, ListQuotasRequest {}).await?.quotas;
+
     for quota in quotas.into_iter().filter_map(|status| status.quota) {
         service.call(caller, DeleteQuotaRequest { pattern: quota.pattern }).await?;
     }
-    let directory = service.router().directory()?;
-    let ids: Vec<String> =
-        directory.with_machine(|it| it.key_pairs().map(|it| it.id.clone()).collect())?;
-    for id in ids {
-        service
-            .call(
-                caller,
-                RevokeKeyRequest { id, flows: tercet_proto::admin::v1::FlowChoice::Keep.into() },
-            )
-            .await?;
-    }
+    Ok(())
+}
 
-    service.resets().consumed_queues.lock().await.on_reset(consumed);
-    service.duplicates().iter().for_each(|duplicates| duplicates.restart());
-    service.node().replica().clock().set_advance_ms(0);
-    directory.catch_up_with_clock().await;
-    finish_due_work(service).await;
+async fn revoke_keys(service: &QueueService, caller: &Caller) -> ServiceResult<()> {
+    let directory = service.router().directory()?;
+    let ids: Vec<String> = directory
+        .with_machine(|machine| machine.key_pairs().map(|pair| pair.id.clone()).collect())?;
+
+    for id in ids {
+        service.call(caller, RevokeKeyRequest { id, flows: FlowChoice::Keep.into() }).await?;
+    }
     Ok(())
 }
 
@@ -155,6 +182,7 @@ async fn delete_topics(
         }
         or_missing(service.call(caller, DeleteTopicRequest { request: None, topic }).await)?;
     }
+
     // A removed subscription would go on delivering its messages, into the next test.
     let queues: Vec<_> = shard.with_machine(|machine| machine.subscription_queues().collect())?;
     for queue in queues {
@@ -172,9 +200,10 @@ fn topics_of(machine: &QueueMachine) -> Vec<(String, Vec<String>)> {
     topics.collect()
 }
 
-/// A test may delete the same at the same time.
+/// Treats a missing queue or topic as success, because a test may delete it at the same time.
 fn or_missing<T>(result: ServiceResult<T>) -> ServiceResult<()> {
-    result
-        .map(drop)
-        .or_else(|error: ServiceError| if error.is_missing() { Ok(()) } else { Err(error) })
+    match result {
+        Err(error) if !error.is_missing() => Err(error),
+        _ => Ok(()),
+    }
 }

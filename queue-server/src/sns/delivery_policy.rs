@@ -1,4 +1,4 @@
-//! When a failed push is repeated, and how fast a subscriber gets its pushes. CMQ's two strategies
+//! When a failed push is retried, and how fast a subscriber gets its pushes. CMQ's two strategies
 //! are presets of the policy of SNS.
 //!
 //! ```text
@@ -26,6 +26,35 @@ const MAX_DELAY_S: u32 = 3_600;
 const MAX_POLICY_BYTES: usize = 4_096;
 
 type Metadata = BTreeMap<String, String>;
+
+/// Why a delivery policy is invalid. Most of the texts are AWS's.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PolicyError {
+    #[error("It can have at most {MAX_POLICY_BYTES} bytes")]
+    TooLarge,
+    #[error(transparent)]
+    NotAnObject(#[from] serde_json::Error),
+    /// A member is unknown, or has the wrong type.
+    #[error(transparent)]
+    InvalidMember(#[from] serde_path_to_error::Error<serde_json::Error>),
+    #[error("The delay targets must be between 1 and {MAX_DELAY_S}")]
+    DelayOutOfRange,
+    #[error("maxDelayTarget must be greater than or equal to minDelayTarget")]
+    MaxDelayBelowMin,
+    #[error("numRetries must be less than or equal to {MAX_POLICY_RETRIES}")]
+    TooManyRetries,
+    #[error(
+        "numRetries must be greater than or equal to total of numMinDelayRetries, \
+         numNoDelayRetries and numMaxDelayRetries"
+    )]
+    PhasesExceedRetries,
+    #[error("Total maximum delay time must be less than or equal to {MAX_DELAY_S} seconds")]
+    TotalDelayTooLong,
+    #[error("headerContentType is no media type")]
+    InvalidContentType,
+    #[error("guaranteed is not supported")]
+    Guaranteed,
+}
 
 /// The policy of a subscription. An absent part is that of its topic.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -56,7 +85,7 @@ struct HttpDefaults {
     default_request_policy: RequestPolicy,
 }
 
-/// The targets are seconds.
+/// The delay targets are in seconds.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 struct RetryPolicy {
@@ -69,7 +98,7 @@ struct RetryPolicy {
     backoff_function: BackoffFunction,
 }
 
-/// AWS publishes only a plot of these.
+/// How the delay rises from the minimum to the maximum. AWS publishes only a plot of these, no formulas.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum BackoffFunction {
@@ -112,17 +141,31 @@ impl Default for RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// The delay of the retry with this index, from 0, or `None` if there is no such retry.
+    /// The delay of the retry with this index, from 0, or `None` if there is no such retry. The phases must not
+    /// have more retries than the policy; see [`Self::check`].
     fn delay(&self, retry: u32) -> Option<Duration> {
-        let before_rise = self.num_no_delay_retries + self.num_min_delay_retries;
-        let steps = f64::from(self.num_retries - before_rise - self.num_max_delay_retries) - 1.0;
-        let step = f64::from(retry.saturating_sub(before_rise));
-        let (min, max) = (f64::from(self.min_delay_target), f64::from(self.max_delay_target));
+        if retry >= self.num_retries {
+            return None;
+        }
+        if retry < self.num_no_delay_retries {
+            return Some(Duration::ZERO);
+        }
+
+        // The retries from `rise_start` up to `rise_end` go from the minimum to the maximum.
+        let rise_start = self.num_no_delay_retries + self.num_min_delay_retries;
+        let rise_end = self.num_retries - self.num_max_delay_retries;
+        if retry >= rise_end {
+            return Some(Duration::from_secs(self.max_delay_target.into()));
+        }
+        if retry <= rise_start {
+            return Some(Duration::from_secs(self.min_delay_target.into()));
+        }
+
+        let step = f64::from(retry - rise_start);
+        let steps = f64::from(rise_end - rise_start - 1);
+        let min = f64::from(self.min_delay_target);
+        let max = f64::from(self.max_delay_target);
         let seconds = match self.backoff_function {
-            _ if retry >= self.num_retries => return None,
-            _ if retry < self.num_no_delay_retries => 0.0,
-            _ if retry >= self.num_retries - self.num_max_delay_retries => max,
-            _ if step == 0.0 => min,
             BackoffFunction::Linear => min + (max - min) * step / steps,
             BackoffFunction::Arithmetic => min + (max - min) * (step / steps).powi(2),
             BackoffFunction::Geometric => min * (max / min).powf(step / steps),
@@ -133,31 +176,37 @@ impl RetryPolicy {
         Some(Duration::from_secs_f64(seconds))
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), PolicyError> {
+        if self.min_delay_target == 0 || self.max_delay_target > MAX_DELAY_S {
+            return Err(PolicyError::DelayOutOfRange);
+        }
+        if self.min_delay_target > self.max_delay_target {
+            return Err(PolicyError::MaxDelayBelowMin);
+        }
+        if self.num_retries > MAX_POLICY_RETRIES {
+            return Err(PolicyError::TooManyRetries);
+        }
+
+        // The client chooses these numbers, so their sum could overflow.
         let phases =
             [self.num_no_delay_retries, self.num_min_delay_retries, self.num_max_delay_retries];
-        let total = || (0..).map_while(|retry| self.delay(retry)).sum::<Duration>();
-        Err(if self.min_delay_target == 0 || self.max_delay_target > MAX_DELAY_S {
-            format!("The delay targets must be between 1 and {MAX_DELAY_S}")
-        } else if self.min_delay_target > self.max_delay_target {
-            "maxDelayTarget must be greater than or equal to minDelayTarget".to_owned()
-        } else if self.num_retries > MAX_POLICY_RETRIES {
-            format!("numRetries must be less than or equal to {MAX_POLICY_RETRIES}")
-        } else if phases.into_iter().fold(0, u32::saturating_add) > self.num_retries {
-            "numRetries must be greater than or equal to total of numMinDelayRetries, numNoDelayRetries and numMaxDelayRetries".to_owned()
-        } else if total() > Duration::from_secs(MAX_DELAY_S.into()) {
-            format!("Total maximum delay time must be less than or equal to {MAX_DELAY_S} seconds")
-        } else {
-            return Ok(());
-        })
+        if phases.into_iter().fold(0, u32::saturating_add) > self.num_retries {
+            return Err(PolicyError::PhasesExceedRetries);
+        }
+
+        let total_delay: Duration = (0..).map_while(|retry| self.delay(retry)).sum();
+        if total_delay > Duration::from_secs(MAX_DELAY_S.into()) {
+            return Err(PolicyError::TotalDelayTooLong);
+        }
+        Ok(())
     }
 }
 
 impl RequestPolicy {
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), PolicyError> {
         let is_valid = self.header_content_type.contains('/')
             && http::HeaderValue::from_str(&self.header_content_type).is_ok();
-        is_valid.then_some(()).ok_or_else(|| "headerContentType is no media type".to_owned())
+        if is_valid { Ok(()) } else { Err(PolicyError::InvalidContentType) }
     }
 }
 
@@ -202,7 +251,7 @@ impl DeliveryPolicy {
         }
     }
 
-    /// Whether it says when a failed push is repeated.
+    /// Whether the policy has its own schedule of retries.
     pub(crate) const fn has_retries(&self) -> bool {
         self.healthy_retry_policy.is_some()
     }
@@ -229,6 +278,7 @@ impl DeliveryPolicy {
             }
             [first, .., last] => format!("{} retries, {first} to {last} s apart", delays_s.len()),
         };
+
         match self.max_rate() {
             Some(rate) => format!("{retries}; at most {rate} per second"),
             None => retries,
@@ -241,35 +291,46 @@ impl DeliveryPolicy {
 }
 
 /// The policy in the metadata of a subscription, or why it is invalid.
-pub(crate) fn of_subscription(metadata: &Metadata) -> Result<DeliveryPolicy, String> {
+pub(crate) fn of_subscription(metadata: &Metadata) -> Result<DeliveryPolicy, PolicyError> {
     let policy: DeliveryPolicy = parse(metadata)?;
-    policy.healthy_retry_policy.iter().try_for_each(RetryPolicy::check)?;
-    policy.request_policy.iter().try_for_each(RequestPolicy::check)?;
-    if policy.guaranteed { Err("guaranteed is not supported".to_owned()) } else { Ok(policy) }
+
+    if let Some(retry_policy) = &policy.healthy_retry_policy {
+        retry_policy.check()?;
+    }
+    if let Some(request_policy) = &policy.request_policy {
+        request_policy.check()?;
+    }
+    if policy.guaranteed {
+        return Err(PolicyError::Guaranteed);
+    }
+    Ok(policy)
 }
 
 /// The policy in the metadata of a topic, or why it is invalid.
-pub(crate) fn of_topic(metadata: &Metadata) -> Result<TopicPolicy, String> {
+pub(crate) fn of_topic(metadata: &Metadata) -> Result<TopicPolicy, PolicyError> {
     let policy: TopicPolicy = parse(metadata)?;
     policy.http.default_healthy_retry_policy.check()?;
-    policy.http.default_request_policy.check().map(|()| policy)
+    policy.http.default_request_policy.check()?;
+    Ok(policy)
 }
 
 /// A member that is `null` counts as absent.
-fn parse<T: DeserializeOwned + Default>(metadata: &Metadata) -> Result<T, String> {
-    fn remove_nulls(value: &mut Value) {
-        if let Value::Object(members) = value {
-            members.retain(|_, member| !member.is_null());
-            members.values_mut().for_each(remove_nulls);
-        }
-    }
+fn parse<T: DeserializeOwned + Default>(metadata: &Metadata) -> Result<T, PolicyError> {
     let Some(text) = metadata.get(&metadata_key(ATTRIBUTE)) else { return Ok(T::default()) };
     if text.len() > MAX_POLICY_BYTES {
-        return Err(format!("It can have at most {MAX_POLICY_BYTES} bytes"));
+        return Err(PolicyError::TooLarge);
     }
-    let mut value = Value::Object(serde_json::from_str(text).map_err(|error| error.to_string())?);
+
+    let mut value = Value::Object(serde_json::from_str(text)?);
     remove_nulls(&mut value);
-    serde_path_to_error::deserialize(value).map_err(|error| error.to_string())
+    Ok(serde_path_to_error::deserialize(value)?)
+}
+
+fn remove_nulls(value: &mut Value) {
+    if let Value::Object(members) = value {
+        members.retain(|_, member| !member.is_null());
+        members.values_mut().for_each(remove_nulls);
+    }
 }
 
 #[cfg(test)]

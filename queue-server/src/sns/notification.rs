@@ -1,5 +1,5 @@
 //! The JSON notification of SNS, for a push and for a receive through SQS. A message is stored as it
-//! was published, and gets this form on its way out.
+//! was published, and is converted to this form when it is delivered.
 //!
 //! Source: "Parsing Amazon SNS message formats" and "Verifying the signatures of Amazon SNS
 //! messages" in the SNS Developer Guide.
@@ -26,14 +26,14 @@ use super::signing_keys::SigningKeys;
 use super::unsigned_queues::UnsignedQueues;
 use crate::config::Config;
 
-/// The header that holds the subject of a message.
+/// The header that stores the subject of a message.
 pub(crate) const SUBJECT: &str = "Subject";
-/// The signatures that a node keeps of those that it has made, and of those that it has fetched.
+/// The sizes of the caches for the signatures that a node has made, and for those that it has fetched.
 const OWN_SIGNATURES: NonZeroUsize = NonZeroUsize::new(32_768).expect("it is not 0");
 const FETCHED_SIGNATURES: NonZeroUsize = NonZeroUsize::new(4_096).expect("it is not 0");
-/// A party is busy when so many of its jobs wait for the pool. One thread takes a second for them.
+/// A party is busy when this many of its jobs wait for the pool. That is about one second of work for a thread.
 const MAX_WAITING_JOBS: usize = 512;
-/// Room for the fields of a notification besides its message.
+/// Large enough for the fields of a notification besides its message.
 const TYPICAL_FIELDS_BYTES: usize = 1_024;
 
 /// One message for one subscriber.
@@ -77,19 +77,22 @@ impl SnsNotification {
     }
 
     fn subscribe_url(&self, server_url: &str) -> Option<String> {
+        let token = self.token()?;
         let topic_arn = &self.topic_arn;
-        self.token().map(|token| {
-            format!("{server_url}/?Action=ConfirmSubscription&TopicArn={topic_arn}&Token={token}")
-        })
+        Some(format!("{server_url}/?Action=ConfirmSubscription&TopicArn={topic_arn}&Token={token}"))
     }
 
     fn unsubscribe_url(&self, server_url: &str) -> Option<String> {
-        self.announces.is_none().then(|| {
-            let arn = self.subscription_arn();
-            let token = self.cancel_token.as_ref().map(|token| format!("&Token={token}"));
-            let token = token.unwrap_or_default();
-            format!("{server_url}/?Action=Unsubscribe&SubscriptionArn={arn}{token}")
-        })
+        if self.announces.is_some() {
+            return None;
+        }
+
+        let arn = self.subscription_arn();
+        let token = match &self.cancel_token {
+            Some(token) => format!("&Token={token}"),
+            None => String::new(),
+        };
+        Some(format!("{server_url}/?Action=Unsubscribe&SubscriptionArn={arn}{token}"))
     }
 
     fn timestamp(&self) -> String {
@@ -102,6 +105,7 @@ impl SnsNotification {
         let message = String::from_utf8_lossy(&self.body);
         let subscribe_url = self.subscribe_url(server_url);
         let timestamp = self.timestamp();
+
         let mut digest = D::new();
         for (name, value) in [
             ("Message", Some(&*message)),
@@ -113,7 +117,8 @@ impl SnsNotification {
             ("TopicArn", Some(&self.topic_arn)),
             ("Type", Some(self.kind())),
         ] {
-            for part in value.into_iter().flat_map(|value| [name, "\n", value, "\n"]) {
+            let Some(value) = value else { continue };
+            for part in [name, "\n", value, "\n"] {
                 digest.update(part);
             }
         }
@@ -139,16 +144,23 @@ impl Notifier {
     pub(crate) fn new(config: &Config, pool: Arc<FairPool>) -> Self {
         let scheme = if config.tls.is_some() && !config.plain { "https" } else { "http" };
         let member = config.members().remove(&config.node).unwrap_or_default();
-        let own_url = match member.rsplit_once(':').filter(|_| config.http.ip().is_unspecified()) {
-            Some((host, _)) => format!("{scheme}://{host}:{}", config.http.port()),
-            None => format!("{scheme}://{}", config.http),
+        let own_url = match member.rsplit_once(':') {
+            Some((host, _)) if config.http.ip().is_unspecified() => {
+                format!("{scheme}://{host}:{}", config.http.port())
+            }
+            _ => format!("{scheme}://{}", config.http),
         };
+
+        // Without a public URL, links use the host name by which the client has called. Only a test server
+        // trusts that name.
+        let public_url = match &config.public_url {
+            Some(url) => Some(url.clone()),
+            None if config.is_dev => None,
+            None => Some(own_url.clone()),
+        };
+
         Self {
-            // A client names the host by which it has called. Only a test server believes it.
-            public_url: config
-                .public_url
-                .clone()
-                .or_else(|| (!config.is_dev).then(|| own_url.clone())),
+            public_url,
             own_url,
             certificate_url: config.certificate_url.clone(),
             keys: SigningKeys::default(),
@@ -177,12 +189,14 @@ impl Notifier {
         self.signature_count.load(Ordering::Relaxed)
     }
 
-    /// What has to be signed for a notification. Returns `None` if it has no signature, or before [`Self::can_sign`].
+    /// What has to be signed for a notification. Returns `None` if it has no signature, or before
+    /// [`Self::can_sign`].
     pub(crate) fn signature_input(&self, notification: &SnsNotification) -> Option<SignatureInput> {
         let certificate = self.keys.current()?.file.clone();
         if notification.sequence.is_some() {
             return None;
         }
+
         let server_url = self.server_url(notification);
         let hash = match notification.signature {
             SignatureVersion::Unsigned => return None,
@@ -192,8 +206,8 @@ impl Notifier {
         Some(SignatureInput { certificate, hash })
     }
 
-    /// Signs at this node, unless it has done so recently. `party` pays for the time. Returns `None` if
-    /// signing fails.
+    /// Signs at this node, unless the signature is cached. The work counts against the share of `party` in the
+    /// pool. Returns `None` if signing fails.
     pub(crate) async fn sign(
         self: &Arc<Self>,
         party: &str,
@@ -221,18 +235,20 @@ impl Notifier {
         let notifier = Arc::clone(self);
         let signer = self.keys.find(&input.certificate)?;
         let hash = input.hash.clone();
-        let work = move || {
+
+        let signed = self.pool.run(party, move || {
             notifier.signature_count.fetch_add(1, Ordering::Relaxed);
             signer.sign(&hash)
-        };
-        self.pool.run(party, work).await?
+        });
+        signed.await?
     }
 
-    /// Signs a notification that nobody has asked for yet, after the earlier ones of its party. Only one of them is
-    /// on the pool at a time, so those that a receive needs get ahead.
+    /// Signs a notification in the background, before anybody asks for it. A party has only one such job on the
+    /// pool at a time, so the signatures that a receive waits for are not delayed by its backlog.
     pub(crate) fn sign_ahead(self: &Arc<Self>, party: String, notification: &SnsNotification) {
         let Some(input) = self.signature_input(notification) else { return };
-        if self.unsigned.lock().push(&party, input) {
+        let needs_task = self.unsigned.lock().push(&party, input);
+        if needs_task {
             tercet_runtime::spawn(Arc::clone(self).sign_queue_of(party));
         }
     }
@@ -268,6 +284,7 @@ impl Notifier {
         signature: Option<(Bytes, SignatureInput)>,
     ) -> String {
         let url = self.server_url(notification);
+
         // Readers expect `Type` first.
         let mut json = JsonObject::with_capacity(notification.body.len() + TYPICAL_FIELDS_BYTES);
         json.add("Type", notification.kind());
@@ -279,6 +296,7 @@ impl Notifier {
         json.add("Message", String::from_utf8_lossy(&notification.body));
         json.add_some("SubscribeURL", notification.subscribe_url(url));
         json.add("Timestamp", notification.timestamp());
+
         if let Some((signature, input)) = signature {
             let is_sha256 = notification.signature == SignatureVersion::Sha256;
             let folder = self.certificate_url.clone().unwrap_or_else(|| format!("{url}/sns"));
@@ -286,6 +304,7 @@ impl Notifier {
             json.add("Signature", BASE64_STANDARD.encode(signature));
             json.add("SigningCertURL", format!("{folder}/{}", input.certificate));
         }
+
         json.add_some("UnsubscribeURL", notification.unsubscribe_url(url));
         if !notification.attributes.is_empty() {
             json.add("MessageAttributes", attributes_json(&notification.attributes));
@@ -327,21 +346,23 @@ impl JsonObject {
         if json.is_ascii() {
             return json;
         }
+
         // JSON escapes all other characters that XML forbids.
         json.replace('\u{fffe}', "\\ufffe").replace('\u{ffff}', "\\uffff")
     }
 }
 
 fn attributes_json(attributes: &[MessageAttribute]) -> Value {
-    let member = |MessageAttribute { name, data_type, value }: &MessageAttribute| {
+    let mut members = Map::new();
+    for MessageAttribute { name, data_type, value } in attributes {
         let text = if is_binary(data_type) {
             BASE64_STANDARD.encode(value).into()
         } else {
             String::from_utf8_lossy(value)
         };
-        (name.clone(), json!({"Type": data_type, "Value": text}))
-    };
-    attributes.iter().map(member).collect::<Map<_, _>>().into()
+        members.insert(name.clone(), json!({"Type": data_type, "Value": text}));
+    }
+    members.into()
 }
 
 #[cfg(test)]

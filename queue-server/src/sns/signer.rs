@@ -1,6 +1,6 @@
 //! The RSA key that signs the notifications of SNS, and its certificate.
 //!
-//! The first node that needs the key generates it. The directory has it, sealed like a message.
+//! The first node that needs the key generates it. It is stored in the directory, sealed like a message.
 
 use bytes::Bytes;
 use rsa::pkcs1::EncodeRsaPublicKey as _;
@@ -16,7 +16,7 @@ const HEXADECIMAL: u32 = 16;
 
 /// Its methods block for a millisecond or more.
 pub(crate) struct Signer {
-    /// The name of the certificate's file, in AWS's form. Verifiers keep a certificate by its name.
+    /// The name of the certificate's file, in AWS's form. Verifiers cache a certificate by its name.
     pub(super) file: String,
     /// Self-signed, in PEM.
     pub(super) certificate: String,
@@ -33,11 +33,10 @@ impl Signer {
     pub(crate) fn generate_key() -> String {
         let key = RsaPrivateKey::new_with_exp(&mut OsRng, KEY_BITS, &PUBLIC_EXPONENT.into());
         let key = key.expect("the size and the exponent are valid");
-        key.primes()
-            .iter()
-            .map(|prime| prime.to_str_radix(HEXADECIMAL))
-            .collect::<Vec<_>>()
-            .join(" ")
+
+        let primes: Vec<_> =
+            key.primes().iter().map(|prime| prime.to_str_radix(HEXADECIMAL)).collect();
+        primes.join(" ")
     }
 
     /// Returns `None` unless the text is from [`Self::generate_key`].
@@ -46,6 +45,7 @@ impl Signer {
         let private =
             RsaPrivateKey::from_primes(primes.collect::<Option<_>>()?, PUBLIC_EXPONENT.into())
                 .ok()?;
+
         let public_der = private.to_public_key().to_pkcs1_der().ok()?.into_vec();
         let file = format!("SimpleNotificationService-{:.32x}.pem", Sha256::digest(&public_der));
         let key = SigningKey { private, public_der };

@@ -23,6 +23,7 @@ pub(crate) struct SigningKeys {
 #[derive(Default)]
 struct Known {
     current: Option<Arc<Signer>>,
+    /// The previous key, and when it was replaced.
     replaced: Option<(Arc<Signer>, Instant)>,
 }
 
@@ -32,6 +33,7 @@ impl SigningKeys {
         if self.current().is_some_and(|current| current.file == signer.file) {
             return;
         }
+
         self.known.send_modify(|known| {
             known.replaced =
                 known.current.replace(Arc::new(signer)).map(|old| (old, Instant::now()));
@@ -45,16 +47,21 @@ impl SigningKeys {
     /// The key whose certificate has this file name.
     pub(super) fn find(&self, file: &str) -> Option<Arc<Signer>> {
         let known = self.known.borrow();
-        let replaced = known.replaced.iter().filter(|(_, at)| at.elapsed() < REPLACED_KEY_TIME);
-        known
-            .current
-            .iter()
-            .chain(replaced.map(|(signer, _)| signer))
-            .find(|it| it.file == file)
-            .cloned()
+        if let Some(current) = &known.current
+            && current.file == file
+        {
+            return Some(Arc::clone(current));
+        }
+
+        let (replaced, replaced_at) = known.replaced.as_ref()?;
+        if replaced.file == file && replaced_at.elapsed() < REPLACED_KEY_TIME {
+            return Some(Arc::clone(replaced));
+        }
+        None
     }
 
-    /// Has the cluster generate its key, unless it has one. Returns whether this node has got it in time.
+    /// Waits for a key, and asks the cluster to generate one if it has none. Returns whether the key came in
+    /// time.
     pub(crate) async fn wait(&self) -> bool {
         if self.current().is_some() {
             return true;
@@ -62,7 +69,7 @@ impl SigningKeys {
 
         self.is_wanted.send_replace(true);
         let mut known = self.known.subscribe();
-        timeout(FIRST_KEY_TIMEOUT, known.wait_for(|it| it.current.is_some())).await.is_ok()
+        timeout(FIRST_KEY_TIMEOUT, known.wait_for(|known| known.current.is_some())).await.is_ok()
     }
 
     /// Becomes true when [`Self::wait`] needs a key.

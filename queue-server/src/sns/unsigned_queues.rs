@@ -1,10 +1,10 @@
-//! The notifications that wait to be signed before anybody has asked for them.
+//! The backlog of notifications that are signed in the background, before anybody asks for them.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::signature_cache::SignatureInput;
 
-/// A queue for each party that has a task which works it off.
+/// A queue for each party. Invariant: a party has a queue exactly while a task drains it.
 pub(super) struct UnsignedQueues {
     by_party: BTreeMap<String, VecDeque<SignatureInput>>,
     /// How many more may wait.
@@ -16,13 +16,14 @@ impl UnsignedQueues {
         Self { by_party: BTreeMap::new(), free: capacity }
     }
 
-    /// Adds an input, unless its party already has as many as are free. Returns whether the caller has to start
-    /// the party's task.
+    /// Adds an input, unless its party already has as many waiting as there are free slots. So one party can
+    /// use at most half of the capacity. Returns whether the caller has to start the party's task.
     pub(super) fn push(&mut self, party: &str, input: SignatureInput) -> bool {
         let waiting = self.by_party.get(party).map(VecDeque::len);
         if waiting.unwrap_or(0) >= self.free {
             return false;
         }
+
         self.free -= 1;
         self.by_party.entry(party.to_owned()).or_default().push_back(input);
         waiting.is_none()
@@ -31,9 +32,10 @@ impl UnsignedQueues {
     /// The oldest input of a party. After `None` its task has to end.
     pub(super) fn pop(&mut self, party: &str) -> Option<SignatureInput> {
         let input = self.by_party.get_mut(party)?.pop_front();
-        match input {
-            Some(_) => self.free += 1,
-            None => drop(self.by_party.remove(party)),
+        if input.is_some() {
+            self.free += 1;
+        } else {
+            self.by_party.remove(party);
         }
         input
     }

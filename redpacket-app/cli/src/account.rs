@@ -7,13 +7,12 @@ use redpacket_proto::ledger::v1::{
     RestrictAccountRequest, StatementLine, StatementRequest,
 };
 use tercet_admin::hex::to_hex;
-
-use crate::ledger::{LedgerCalls, LedgerError, account_number, id_bytes};
 use tercet_cli::error::Error;
 use tercet_cli::output::{Confirmation, Record};
 use tercet_cli::target::CommonOptions;
 use tercet_cli::units;
 
+use crate::ledger::{InvalidAccountNumber, LedgerCalls, LedgerError, account_number, id_bytes};
 use crate::money::WithMoney as _;
 
 const PAGE_SIZE: u32 = 1000;
@@ -89,12 +88,20 @@ enum AccountName {
     Username(String),
 }
 
-fn account_name(text: &str) -> Result<AccountName, String> {
-    match text.strip_prefix('@') {
-        Some(username) => Ok(AccountName::Username(username.to_owned())),
-        None => account_number(text)
-            .map(AccountName::Number)
-            .map_err(|error| format!("{error}; for a username, write @{text}")),
+#[derive(Debug, thiserror::Error)]
+#[error("{source}; for a username, write @{text}")]
+struct InvalidAccountName {
+    text: String,
+    source: InvalidAccountNumber,
+}
+
+fn account_name(text: &str) -> Result<AccountName, InvalidAccountName> {
+    if let Some(username) = text.strip_prefix('@') {
+        return Ok(AccountName::Username(username.to_owned()));
+    }
+    match account_number(text) {
+        Ok(number) => Ok(AccountName::Number(number)),
+        Err(source) => Err(InvalidAccountName { text: text.to_owned(), source }),
     }
 }
 
@@ -104,13 +111,14 @@ impl AccountArgument {
             AccountName::Number(number) => return Ok(number),
             AccountName::Username(username) => FindAccountRequest { username },
         };
+
         let reply = ledger.call("find the account", &request, |mut client, request| async move {
             client.find_account(request).await
         });
-        let id = reply.await?.account[..].try_into();
-        Ok(u128::from_be_bytes(
-            id.map_err(|_| Error::Other("the reply has no account number".to_owned()))?,
-        ))
+        let Ok(id) = reply.await?.account[..].try_into() else {
+            return Err(Error::Other("the reply has no account number".to_owned()).into());
+        };
+        Ok(u128::from_be_bytes(id))
     }
 }
 
@@ -161,13 +169,13 @@ async fn run_and_print(
         AccountCommand::Freeze { account } => set_frozen(&ledger, account, true).await?,
         AccountCommand::Unfreeze { account } => set_frozen(&ledger, account, false).await?,
         AccountCommand::SetLimit { account, limit } => {
-            let (frozen, ceiling_fen) = (None, Some(limit));
-            restrict(&ledger, account, frozen, ceiling_fen).await?
+            restrict(&ledger, account, None, Some(limit)).await?
         }
         AccountCommand::Close { account, confirmation } => {
             let number = account.number(&ledger).await?;
             let name = to_hex(&id_bytes(number));
             confirmation.confirm(&format!("Close account {name}? It cannot be opened again."))?;
+
             let request = CloseAccountRequest { account: id_bytes(number) };
             let reply = ledger.call("account close", &request, |mut client, request| async move {
                 client.close_account(request).await
@@ -176,6 +184,7 @@ async fn run_and_print(
             number
         }
     };
+
     let request = GetAccountRequest { account: id_bytes(number), max_stale_ms: 0 };
     let reply = ledger.call("account", &request, |mut client, request| async move {
         client.get_account(request).await
@@ -215,7 +224,10 @@ async fn statement(
     account: u128,
     options: &PostingOptions,
 ) -> Result<Vec<StatementLine>, LedgerError> {
-    let (mut lines, mut cursor, mut remaining) = (Vec::new(), 0, options.count);
+    let mut lines = Vec::new();
+    let mut cursor = 0;
+    let mut remaining = options.count;
+
     loop {
         let request = StatementRequest {
             account: id_bytes(account),
@@ -230,6 +242,7 @@ async fn statement(
             client.statement(request).await
         });
         let page = page.await?;
+
         remaining = remaining.saturating_sub(u32::try_from(page.lines.len()).unwrap_or(u32::MAX));
         lines.extend(page.lines);
         cursor = page.next;

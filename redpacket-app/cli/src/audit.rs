@@ -9,14 +9,13 @@ use redpacket_proto::admin::v1::audits_client::AuditsClient;
 use redpacket_proto::admin::v1::{AuditItem, AuditReply, AuditRequest};
 use serde_json::Value;
 use tercet_admin::replica_check::{self, ReplicaHash, ShardHashes};
-use tonic::{Response, Status};
-
-use tercet_cli::admin;
 use tercet_cli::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use tercet_cli::error::Error;
 use tercet_cli::limits::AUDIT_TIMEOUT;
 use tercet_cli::output::{BAD, GOOD, Output, Progress, Record, WARNING, out};
 use tercet_cli::target::CommonOptions;
+use tercet_cli::{admin, connection};
+use tonic::{Response, Status};
 
 use crate::money::WithMoney as _;
 
@@ -50,7 +49,9 @@ pub(crate) async fn run(options: &CommonOptions, args: AuditArgs) -> Result<bool
 /// Runs a full audit on the first app node that answers, and adds the comparison of the replicas.
 /// Fails if no app node answers. The audit can pass although some replicas were not compared.
 pub async fn fetch(cluster: &ClusterFile) -> Result<AuditReply, Error> {
-    Ok(fetch_and_compare(cluster, AuditArgs { full: true, set: None }).await?.0)
+    let (reply, _is_complete) =
+        fetch_and_compare(cluster, AuditArgs { full: true, set: None }).await?;
+    Ok(reply)
 }
 
 /// As [`fetch`]. Also returns `false` if a comparison of the replicas was incomplete.
@@ -58,13 +59,14 @@ async fn fetch_and_compare(
     cluster: &ClusterFile,
     AuditArgs { full, set }: AuditArgs,
 ) -> Result<(AuditReply, bool), Error> {
-    let mut last_error = Error::NoApp;
-    // A node that hangs would hold up the audit for a minute, so it is tried last.
+    // A node that hangs would delay the audit for a minute, so it is tried last.
     let nodes = cluster.of(NodeKind::App);
     let mut nodes: Vec<_> = nodes.iter().zip(admin::fetch_statuses(nodes).await).collect();
     nodes.sort_by_key(|(_, view)| view.reply.is_err());
+
+    let mut last_error = Error::NoApp;
     for (node, _) in nodes {
-        let client = AuditsClient::new(tercet_cli::connection::authorized(&node.grpc)?);
+        let client = AuditsClient::new(connection::authorized(&node.grpc)?);
         let call = |job| {
             let mut client = client.clone();
             async move { client.audit(AuditRequest { full, job, set: set.map(u32::from) }).await }
@@ -76,7 +78,7 @@ async fn fetch_and_compare(
                 merge_item(&mut reply, item);
                 return Ok((reply, is_complete));
             }
-            Err(status) => last_error = Error::call("audit")(status.message()),
+            Err(status) => last_error = Error::status("audit")(status),
         }
     }
     Err(last_error)
@@ -88,7 +90,8 @@ pub(crate) async fn follow<R, F: Future<Output = Result<Response<R>, Status>>>(
     call: impl Fn(u64) -> F,
     audit_of: fn(&R) -> Option<&AuditReply>,
 ) -> Result<R, Status> {
-    let (mut job, mut progress) = (0, Progress::default());
+    let mut job = 0;
+    let mut progress = Progress::default();
     loop {
         let reply = call(job).await?.into_inner();
         let Some(running) = audit_of(&reply).filter(|audit| audit.job != 0) else {
@@ -115,14 +118,7 @@ fn merge_item(reply: &mut AuditReply, replicas: AuditItem) {
 
 /// The result of the comparison, for one set or all shards, and whether every replica was compared.
 async fn compare_replicas(nodes: &[NodeEntry], set: Option<u16>) -> (AuditItem, bool) {
-    let mut hashes = match admin::connections(nodes) {
-        Ok(connections) => replica_check::compare(&connections, AUDIT_TIMEOUT).await,
-        Err(error) => Err(error.to_string()),
-    };
-    if let (Ok(hashes), Some(set)) = (&mut hashes, set) {
-        // Set N has the shards 2N + 1 and 2N + 2.
-        hashes.retain(|shard, _| shard.div_ceil(2) == u32::from(set) + 1);
-    }
+    let hashes = fetch_hashes(nodes, set).await;
     let is_complete = hashes.as_ref().is_ok_and(|hashes| {
         !hashes.is_empty() && hashes.values().all(|replicas| replicas.missing().is_none())
     });
@@ -130,14 +126,31 @@ async fn compare_replicas(nodes: &[NodeEntry], set: Option<u16>) -> (AuditItem, 
         Ok(hashes) => evaluate_replicas(&hashes),
         Err(reason) => (false, format!("no replica responds: {reason}")),
     };
+
     let name = "the replicas of each shard are equal".to_owned();
     (AuditItem { number: REPLICAS_EQUAL_INVARIANT, name, ok, detail }, is_complete)
+}
+
+async fn fetch_hashes(
+    nodes: &[NodeEntry],
+    set: Option<u16>,
+) -> Result<BTreeMap<u32, ShardHashes>, Error> {
+    let connections = admin::connections(nodes)?;
+    let mut hashes =
+        replica_check::compare(&connections, AUDIT_TIMEOUT).await.map_err(Error::from_cause)?;
+
+    if let Some(set) = set {
+        // Set N has the shards 2N + 1 and 2N + 2.
+        hashes.retain(|shard, _| shard.div_ceil(2) == u32::from(set) + 1);
+    }
+    Ok(hashes)
 }
 
 /// Whether the compared replicas are equal and a majority of each shard responds, and a text with
 /// the details.
 fn evaluate_replicas(hashes: &BTreeMap<u32, ShardHashes>) -> (bool, String) {
-    let (mut violations, mut skipped): (Vec<String>, Vec<String>) = (Vec::new(), Vec::new());
+    let mut violations = Vec::new();
+    let mut skipped = Vec::new();
     for (shard, replicas) in hashes {
         if let Some((first, other)) = replicas.difference() {
             let index = replicas.index;
@@ -153,12 +166,14 @@ fn evaluate_replicas(hashes: &BTreeMap<u32, ShardHashes>) -> (bool, String) {
             skipped.push(format!("shard {shard} was not fully compared: {reason}"));
         }
     }
+
     if hashes.is_empty() {
         violations.push("no replica responds".to_owned());
     }
     if !violations.is_empty() {
         return (false, violations.join("; "));
     }
+
     let equal_shards = hashes.len() - skipped.len();
     let mut text = format!("{equal_shards} of {} shards are equal on all replicas", hashes.len());
     if let Some(first) = skipped.first() {
@@ -178,6 +193,7 @@ fn render(output: Output, reply: &AuditReply, is_complete: bool) -> String {
         .with("booked_directly", reply.credits_now)
         .with("booked_from_queue", reply.credits_queued)
         .with_duration("longest_wait_for_booking_ms", reply.longest_wait_ms);
+
     if output == Output::Json {
         let mut json = totals.json();
         json["ok"] = audit_passed(reply).into();
@@ -185,6 +201,7 @@ fn render(output: Output, reply: &AuditReply, is_complete: bool) -> String {
         json["complete"] = is_complete.into();
         return json.to_string();
     }
+
     let broken = reply.items.iter().filter(|item| !item.ok).count();
     let total = reply.items.len();
     let headline = if !audit_passed(reply) {
@@ -192,9 +209,9 @@ fn render(output: Output, reply: &AuditReply, is_complete: bool) -> String {
     } else if is_complete {
         format!("{GOOD}ok{GOOD:#}: all {total} invariants hold")
     } else {
-        let held = total - 1;
+        let intact = total - 1;
         format!(
-            "{WARNING}ok{WARNING:#}: {held} of {total} invariants hold; invariant \
+            "{WARNING}ok{WARNING:#}: {intact} of {total} invariants hold; invariant \
              {REPLICAS_EQUAL_INVARIANT} is unknown, because not all replicas were compared"
         )
     };

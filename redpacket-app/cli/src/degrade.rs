@@ -7,17 +7,16 @@ use clap::Subcommand;
 use futures::future::join_all;
 use redpacket_proto::admin::v1::DegradeRequest;
 use redpacket_proto::admin::v1::degradation_client::DegradationClient;
-use tercet_proto::Message as _;
-use tercet_proto::limits::MAX_DEGRADE_REQUEST_BYTES;
-use tokio::time::timeout;
-use tonic::Code;
-
-use tercet_cli::cluster_dir::NodeKind;
+use tercet_cli::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use tercet_cli::connection;
 use tercet_cli::error::Error;
 use tercet_cli::limits::DEGRADE_TIMEOUT;
 use tercet_cli::output::Record;
 use tercet_cli::target::CommonOptions;
+use tercet_proto::Message as _;
+use tercet_proto::limits::MAX_DEGRADE_REQUEST_BYTES;
+use tokio::time::timeout;
+use tonic::Code;
 
 /// Commands of `redpacket-app degrade`.
 #[derive(Debug, Subcommand)]
@@ -54,25 +53,18 @@ pub(crate) async fn run(options: &CommonOptions, command: DegradeCommand) -> Res
              see the valid settings with: redpacket-app degrade set --help"
         )));
     }
-    let cluster = options.cluster.nodes().await?;
-    let mut nodes = cluster.of(NodeKind::App).to_vec();
-    if nodes.is_empty() {
-        return Err(Error::NoApp);
-    }
-    if let Some(node) = only_node {
-        let known = nodes.iter().map(|entry| entry.node.as_str()).collect::<Vec<_>>().join(", ");
-        nodes.retain(|entry| entry.node == node);
-        if nodes.is_empty() {
-            return Err(Error::NodeNotFound { node, known });
-        }
-    }
+
+    let nodes = select_nodes(&options.cluster.nodes().await?, only_node)?;
     let replies = join_all(nodes.iter().map(|entry| degrade(&entry.grpc, request.clone()))).await;
-    let (mut records, mut failed) = (Vec::new(), Vec::new());
+
+    let mut records = Vec::new();
+    let mut failed = Vec::new();
     for (entry, reply) in nodes.iter().zip(replies) {
         // All nodes refuse an invalid setting, so it is reported only once.
         if let Err(Error::InvalidArgument(text)) = reply {
             return Err(Error::InvalidArgument(text));
         }
+
         let error = reply.as_ref().err().map(ToString::to_string);
         if error.is_some() {
             failed.push(entry.node.as_str());
@@ -80,11 +72,29 @@ pub(crate) async fn run(options: &CommonOptions, command: DegradeCommand) -> Res
         let record = Record::default().with("node", entry.node.as_str());
         records.push(record.with("degraded", reply.ok()).with("error", error));
     }
+
     options.output.list(&records);
     if failed.is_empty() {
         return Ok(true);
     }
     Err(Error::Other(format!("the command failed on {}; it is safe to repeat", failed.join(", "))))
+}
+
+/// All app nodes, or the one with the name `only_node`.
+fn select_nodes(cluster: &ClusterFile, only_node: Option<String>) -> Result<Vec<NodeEntry>, Error> {
+    let nodes = cluster.of(NodeKind::App);
+    if nodes.is_empty() {
+        return Err(Error::NoApp);
+    }
+    let Some(node) = only_node else { return Ok(nodes.to_vec()) };
+
+    match nodes.iter().find(|entry| entry.node == node) {
+        Some(entry) => Ok(vec![entry.clone()]),
+        None => {
+            let known: Vec<&str> = nodes.iter().map(|entry| entry.node.as_str()).collect();
+            Err(Error::NodeNotFound { node, known: known.join(", ") })
+        }
+    }
 }
 
 /// Changes settings of one node, and returns those that differ from their defaults.
@@ -100,6 +110,7 @@ async fn degrade(address: &str, request: DegradeRequest) -> Result<Vec<String>, 
             }
         })
     };
+
     let Ok(reply) = timeout(DEGRADE_TIMEOUT, Box::pin(call)).await else {
         let seconds = DEGRADE_TIMEOUT.as_secs();
         return Err(Error::Other(format!("{address}: no response within {seconds} s")));

@@ -62,10 +62,11 @@ pub fn command_line() -> clap::Command {
     Args::command()
 }
 
-/// Runs a command of [`command_line`].
+/// Runs a command of [`command_line`]. Fails only if `matches` is not of that command line.
 pub fn run(matches: &clap::ArgMatches) -> Result<ExitCode, clap::Error> {
     let Args { options, command } = Args::from_arg_matches(matches)?;
     let credentials = options.cluster.credentials.clone();
+
     Ok(tercet_cli::run_command(credentials, tercet_cli::Effect::of(matches), async {
         match command {
             AppCommand::Account(command) => account::run(&options, command).await,

@@ -19,13 +19,19 @@ impl WithMoney for Record {
     }
 }
 
-/// Parses an amount in yuan, such as `12.34`. Returns it in fen.
-pub(crate) fn yuan(text: &str) -> Result<i64, String> {
-    Decimal::from_str_exact(text)
-        .ok()
-        .filter(|yuan| text.starts_with(char::is_numeric) && yuan.scale() <= YUAN_DECIMALS)
-        .and_then(|yuan| yuan.checked_mul(Decimal::ONE_HUNDRED)?.to_i64())
-        .ok_or_else(|| "write an amount in yuan, such as 12.34".to_owned())
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("write an amount in yuan, such as 12.34")]
+pub(crate) struct InvalidAmount;
+
+/// Parses an amount in yuan, such as `12.34`. Returns it in fen. A sign, or a fraction of a fen, is invalid.
+pub(crate) fn yuan(text: &str) -> Result<i64, InvalidAmount> {
+    let Ok(yuan) = Decimal::from_str_exact(text) else { return Err(InvalidAmount) };
+    if !text.starts_with(char::is_numeric) || yuan.scale() > YUAN_DECIMALS {
+        return Err(InvalidAmount);
+    }
+
+    let fen = yuan.checked_mul(Decimal::ONE_HUNDRED).ok_or(InvalidAmount)?;
+    fen.to_i64().ok_or(InvalidAmount)
 }
 
 /// Formats an amount of fen as yuan, such as `12.34`.

@@ -2,6 +2,7 @@
 //! `tercet shard`.
 
 use clap::Subcommand;
+use tercet_admin::placement::Placement;
 use tercet_cli::cluster_dir::NodeKind;
 use tercet_cli::error::Error;
 use tercet_cli::node::{NewUnit, add_unit, list_units, move_unit};
@@ -36,21 +37,7 @@ pub(crate) async fn run(options: &CommonOptions, command: SetCommand) -> Result<
     let (set, nodes) = match command {
         SetCommand::List => {
             let placement = list_units(&cluster, NodeKind::App).await?;
-            let shards: Vec<_> = placement.shards.iter().collect();
-            let records = shards.chunks_exact(2).map(|set| {
-                let ((shard, ledger), (_, packets)) = (set[0], set[1]);
-                let voters: Vec<_> = ledger.voters.union(&packets.voters).cloned().collect();
-                let zones: Vec<_> =
-                    voters.iter().map(|node| placement.zone(node).to_owned()).collect();
-                Record::default()
-                    .with("set", placement.unit_of(*shard))
-                    .with("ledger_leader", ledger.leader.as_str())
-                    .with("packets_leader", packets.leader.as_str())
-                    .with("voters", voters)
-                    .with("zones", zones)
-                    .wide()
-            });
-            options.output.list(&records.collect::<Vec<_>>());
+            options.output.list(&set_records(&placement));
             return Ok(true);
         }
         SetCommand::Add { on } => {
@@ -62,7 +49,27 @@ pub(crate) async fn run(options: &CommonOptions, command: SetCommand) -> Result<
             (set, to)
         }
     };
+
     let text = format!("set {set} is on nodes {}", nodes.join(", "));
     options.output.result(&text, &Record::default().with("set", set).with("voters", nodes));
     Ok(true)
+}
+
+/// Each set is a ledger shard and the packet shard after it.
+fn set_records(placement: &Placement) -> Vec<Record> {
+    let shards: Vec<_> = placement.shards.iter().collect();
+    let (sets, _incomplete) = shards.as_chunks::<2>();
+
+    let records = sets.iter().map(|[(shard, ledger), (_, packets)]| {
+        let voters: Vec<_> = ledger.voters.union(&packets.voters).cloned().collect();
+        let zones: Vec<_> = voters.iter().map(|node| placement.zone(node).to_owned()).collect();
+        Record::default()
+            .with("set", placement.unit_of(**shard))
+            .with("ledger_leader", ledger.leader.as_str())
+            .with("packets_leader", packets.leader.as_str())
+            .with("voters", voters)
+            .with("zones", zones)
+            .wide()
+    });
+    records.collect()
 }

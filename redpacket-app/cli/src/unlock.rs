@@ -25,33 +25,42 @@ pub(crate) async fn run(options: &CommonOptions, args: UnlockArgs) -> Result<boo
     let nodes = cluster.of(NodeKind::App);
     let statuses = nodes.iter().zip(admin::fetch_statuses(nodes).await);
     let (node, _) = statuses.min_by_key(|(_, view)| view.reply.is_err()).ok_or(Error::NoApp)?;
+
     let client = AuditsClient::new(connection::authorized(&node.grpc)?);
     let call = |job| {
         let mut client = client.clone();
         async move { client.unlock(UnlockRequest { job, book: args.book }).await }
     };
     let reply = audit::follow(call, |reply| reply.audit.as_ref()).await;
-    let reply = reply.map_err(|status| Error::call("unlock")(status.message()))?;
+    let reply = reply.map_err(Error::status("unlock"))?;
+
     let is_writable = reply.read_only_sets.is_empty();
     let differences = reply.differences.iter().map(|it| format!("set {}: {}", it.set, it.text));
     let differences: Vec<String> = differences.collect();
-    let failed = reply.audit.iter().flat_map(|audit| &audit.items).filter(|item| !item.ok);
-    let is_expected = !args.book && reply.difference_count > 0;
-    let remark =
-        if is_expected { ", as can be expected until the differences are booked" } else { "" };
-    let failed =
-        failed.map(|item| format!("invariant {} is broken{remark}: {}", item.number, item.detail));
-    let failed: Vec<String> = failed.collect();
-    let lines = [differences.as_slice(), &failed, &summary(&reply, args)].concat();
+    let violations = violations(&reply, args);
+    let lines = [differences.as_slice(), &violations, &summary(&reply, args)].concat();
+
     let record = Record::default()
         .with("ok", is_writable)
         .with("unlocked_sets", reply.unlocked_sets)
         .with("read_only_sets", reply.read_only_sets)
         .with("difference_count", reply.difference_count)
         .with("differences", differences)
-        .with("violations", failed);
+        .with("violations", violations);
     options.output.result(&lines.join("\n"), &record);
     Ok(is_writable)
+}
+
+/// A line for each invariant that the audit has found broken.
+fn violations(reply: &UnlockReply, args: UnlockArgs) -> Vec<String> {
+    let is_expected = !args.book && reply.difference_count > 0;
+    let remark =
+        if is_expected { ", as can be expected until the differences are booked" } else { "" };
+
+    let broken = reply.audit.iter().flat_map(|audit| &audit.items).filter(|item| !item.ok);
+    broken
+        .map(|item| format!("invariant {} is broken{remark}: {}", item.number, item.detail))
+        .collect()
 }
 
 fn summary(reply: &UnlockReply, args: UnlockArgs) -> Vec<String> {
@@ -64,6 +73,7 @@ fn summary(reply: &UnlockReply, args: UnlockArgs) -> Vec<String> {
                 .push(format!("differences: {count}; book them with: redpacket-app unlock --book"));
         }
     }
+
     lines.extend(reply.unlocked_sets.iter().map(|set| format!("set {set} is writable again")));
     lines.extend(reply.read_only_sets.iter().map(|set| format!("set {set} stays read-only")));
     if lines.is_empty() {

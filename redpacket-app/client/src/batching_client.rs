@@ -47,11 +47,14 @@ impl BatchingClient {
     /// same id.
     pub async fn transfer(&self, transfer: Transfer) -> Result<TransferReceipt, CallError> {
         let (reply, result) = oneshot::channel();
-        let stopped = || CallError::Unknown { reason: "the client has stopped".to_owned() };
         let queued = QueuedTransfer { transfer, reply };
-        self.queue.send(queued).await.map_err(|_| stopped())?;
-        result.await.unwrap_or_else(|_| Err(stopped()))
+        self.queue.send(queued).await.map_err(|_| client_stopped())?;
+        result.await.unwrap_or_else(|_| Err(client_stopped()))
     }
+}
+
+fn client_stopped() -> CallError {
+    CallError::Unknown { reason: "the client has stopped".to_owned() }
 }
 
 /// The background task that sends the batches.
@@ -73,6 +76,7 @@ impl BatchSender {
             {
                 batch.push(queued);
             }
+
             // Callers that have given up need no call.
             batch.retain(|queued| !queued.reply.is_closed());
             if !batch.is_empty() {
@@ -83,9 +87,9 @@ impl BatchSender {
 
     async fn send(self: &Arc<Self>, batch: Vec<QueuedTransfer>) {
         let transfers = batch.iter().map(|queued| &queued.transfer);
-        let results =
-            book_batch(&self.endpoints, self.call_timeout.min(FIRST_ATTEMPT_TIMEOUT), transfers)
-                .await;
+        let timeout = self.call_timeout.min(FIRST_ATTEMPT_TIMEOUT);
+        let results = book_batch(&self.endpoints, timeout, transfers).await;
+
         let (receipts, may_have_happened): (Vec<Option<TransferReceipt>>, bool) = match results {
             Ok(BatchResult { transfers, may_have_happened }) => {
                 (transfers.into_iter().map(Result::ok).collect(), may_have_happened)
@@ -93,6 +97,7 @@ impl BatchSender {
             // One leaderless shard fails the whole call, so each transfer is retried alone.
             Err(_) => (vec![None; batch.len()], true),
         };
+
         for (queued, receipt) in batch.into_iter().zip(receipts) {
             if let Some(receipt) = receipt {
                 // The caller may have given up.
@@ -112,13 +117,14 @@ impl BatchSender {
             let Ok(_permit) = timeout(self.call_timeout, self.single_calls.acquire()).await else {
                 return Err(CallError::Unknown { reason: "too many calls in flight".to_owned() });
             };
-            book(&self.endpoints, self.call_timeout.saturating_sub(start.elapsed()), &transfer)
-                .await
+            let time_left = self.call_timeout.saturating_sub(start.elapsed());
+            book(&self.endpoints, time_left, &transfer).await
         };
         let result = tokio::select! {
             () = reply.closed() => return,
             result = booking => result,
         };
+
         let result = result.map_err(|error| match error {
             CallError::Refused { number, text, may_have_happened } => {
                 let may_have_happened = may_have_happened || batch_may_have_happened;

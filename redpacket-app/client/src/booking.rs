@@ -21,23 +21,22 @@ pub async fn book(
     transfer: &Transfer,
 ) -> Result<TransferReceipt, CallError> {
     let Transfer { id, debit, credit, amount_fen, code, memo } = transfer;
-    let bytes = |id: &Id| Bytes::copy_from_slice(id);
     let request = TransferRequest {
-        id: bytes(id),
-        debit: bytes(debit),
-        credit: bytes(credit),
+        id: Bytes::copy_from_slice(id),
+        debit: Bytes::copy_from_slice(debit),
+        credit: Bytes::copy_from_slice(credit),
         amount_fen: *amount_fen,
         code: (*code).into(),
-        memo: if *memo == Id::default() { Bytes::new() } else { bytes(memo) },
+        memo: if *memo == Id::default() { Bytes::new() } else { Bytes::copy_from_slice(memo) },
         currency: 0,
     };
+
     let reply = endpoints.call(timeout, |channel| {
         let request = request.clone();
         async move { LedgerClient::new(channel).transfer(request).await }
     });
-    reply
-        .await
-        .map(|reply| TransferReceipt { journal: reply.journal, is_in_transit: reply.in_transit })
+    let reply = reply.await?;
+    Ok(TransferReceipt { journal: reply.journal, is_in_transit: reply.in_transit })
 }
 
 /// The results of a batch.
@@ -61,13 +60,17 @@ pub async fn book_batch<'a>(
 ) -> Result<BatchResult, CallError> {
     let count = transfers.len();
     let packed = Bytes::from(packed_batch::encode(transfers));
+
     let reply = endpoints.call_tracked(timeout, |channel| {
         let request = BatchRequest { packed: packed.clone(), ..BatchRequest::default() };
         async move { LedgerClient::new(channel).batch(request).await }
     });
     let (reply, may_have_happened) = reply.await?;
-    let transfers = packed_batch::decode(&reply.packed, count).ok_or_else(|| {
-        CallError::Unknown { reason: format!("the reply does not have {count} results") }
-    })?;
+
+    let Some(transfers) = packed_batch::decode(&reply.packed, count) else {
+        return Err(CallError::Unknown {
+            reason: format!("the reply does not have {count} results"),
+        });
+    };
     Ok(BatchResult { transfers, may_have_happened })
 }

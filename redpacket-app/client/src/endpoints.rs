@@ -51,13 +51,12 @@ pub struct Endpoints {
 
 impl Endpoints {
     /// Takes the address of each node with its connection. The first call goes to the endpoint at
-    /// `start_index`.
+    /// `start_index`. Fails if the list is empty.
     pub fn new(endpoints: Vec<(String, Channel)>, start_index: usize) -> Result<Self, NoEndpoints> {
         if endpoints.is_empty() {
-            Err(NoEndpoints)
-        } else {
-            Ok(Self { endpoints, current: AtomicUsize::new(start_index) })
+            return Err(NoEndpoints);
         }
+        Ok(Self { endpoints, current: AtomicUsize::new(start_index) })
     }
 
     /// Repeats a call until the server replies or refuses, or until too little of `timeout` is left
@@ -68,7 +67,8 @@ impl Endpoints {
         A: Fn(Channel) -> F,
         F: Future<Output = Result<Response<R>, Status>>,
     {
-        Ok(self.call_tracked(timeout, attempt).await?.0)
+        let (reply, _may_have_happened) = self.call_tracked(timeout, attempt).await?;
+        Ok(reply)
     }
 
     /// As [`Self::call`]. Also returns whether the outcome of an earlier attempt is unknown.
@@ -86,6 +86,7 @@ impl Endpoints {
         let mut leader: Option<Channel> = None;
         let mut may_have_happened = false;
         let mut attempt_timeout = FIRST_ATTEMPT_TIMEOUT;
+
         loop {
             let index = self.current.load(Ordering::Relaxed);
             let channel = leader.take().unwrap_or_else(|| self.channel_at(index));
@@ -108,35 +109,40 @@ impl Endpoints {
                 },
                 Err(_) => {
                     may_have_happened = true;
-                    attempt_timeout = attempt_timeout.saturating_mul(2).min(MAX_CALL_TIMEOUT);
+                    attempt_timeout = MAX_CALL_TIMEOUT.min(2 * attempt_timeout);
                     (Hint::default(), "no reply in time".to_owned())
                 }
             };
+
             let pause = hint.retry_after.unwrap_or_else(|| backoff.pause(rand::random()));
             if pause >= deadline.saturating_duration_since(Instant::now()) {
                 return Err(CallError::Unknown { reason });
             }
+
             // If the leader is not in the list, the next node is tried.
             leader = hint.leader.and_then(|leader| self.channel_for(&leader));
             if leader.is_none() {
-                // If several calls fail on the same node, only the first advances the index.
-                // Otherwise the index could wrap around to the failed node again.
-                let (next, relaxed) = (index.wrapping_add(1), Ordering::Relaxed);
-                let _ = self.current.compare_exchange(index, next, relaxed, relaxed);
+                self.leave_node(index);
             }
             sleep(pause).await;
         }
     }
 
+    /// Fails over to the next node. If several calls fail on the same node, only the first advances the index.
+    /// Otherwise the index could wrap around to the failed node again.
+    fn leave_node(&self, index: usize) {
+        let next = index.wrapping_add(1);
+        let _ = self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
+    }
+
     fn channel_at(&self, index: usize) -> Channel {
-        self.endpoints[index % self.endpoints.len()].1.clone()
+        let (_, channel) = &self.endpoints[index % self.endpoints.len()];
+        channel.clone()
     }
 
     fn channel_for(&self, address: &str) -> Option<Channel> {
-        self.endpoints
-            .iter()
-            .find(|(endpoint_address, _)| endpoint_address == address)
-            .map(|(_, channel)| channel.clone())
+        let (_, channel) = self.endpoints.iter().find(|(known, _)| known == address)?;
+        Some(channel.clone())
     }
 }
 

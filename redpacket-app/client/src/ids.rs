@@ -44,14 +44,16 @@ impl IdGenerator {
     }
 
     fn next_at(&self, now_ms: u64) -> Id {
-        let advance = |last: u64| successor(last, now_ms);
-        let last = self
-            .last
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(advance(last)));
+        let update = self.last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| {
+            Some(successor(last, now_ms))
+        });
         // `fetch_update` returns the previous position, so the new one is computed again.
-        let (block, counter) = block_and_counter(advance(last.unwrap_or_else(|last| last)));
+        let (Ok(previous) | Err(previous)) = update;
+        let (block, counter) = block_and_counter(successor(previous, now_ms));
+
         let block = u128::from(block) << (u64::BITS + COUNTER_BITS);
-        (block | u128::from(self.generator) << COUNTER_BITS | u128::from(counter)).to_be_bytes()
+        let generator = u128::from(self.generator) << COUNTER_BITS;
+        (block | generator | u128::from(counter)).to_be_bytes()
     }
 }
 
@@ -62,8 +64,7 @@ const fn block_and_counter(position: u64) -> (u64, u64) {
 /// The position after `last`. It is in the same block, unless that block is full or too old.
 fn successor(last: u64, now_ms: u64) -> u64 {
     let (start_ms, counter) = block_and_counter(last);
-    let needs_new_block =
-        counter + 1 == 1 << COUNTER_BITS || now_ms >= start_ms.saturating_add(BLOCK_MS);
+    let needs_new_block = counter + 1 == 1 << COUNTER_BITS || now_ms >= start_ms + BLOCK_MS;
     if needs_new_block { now_ms.max(start_ms + 1) << COUNTER_BITS } else { last + 1 }
 }
 

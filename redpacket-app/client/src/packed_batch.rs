@@ -30,8 +30,10 @@ fn encode_transfer(transfer: &Transfer, packed: &mut Vec<u8>) {
 /// if `packed` has the wrong length.
 pub(crate) fn decode(packed: &[u8], count: usize) -> Option<Vec<Result<TransferReceipt, u16>>> {
     let (results, rest) = packed.as_chunks::<RESULT_BYTES>();
-    let is_complete = results.len() == count && rest.is_empty();
-    is_complete.then(|| results.iter().map(decode_result).collect())
+    if results.len() != count || !rest.is_empty() {
+        return None;
+    }
+    Some(results.iter().map(decode_result).collect())
 }
 
 fn decode_result(bytes: &[u8; RESULT_BYTES]) -> Result<TransferReceipt, u16> {

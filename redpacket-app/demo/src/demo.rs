@@ -3,7 +3,8 @@
 //!
 //! ```text
 //!  start the cluster ─> users send and open packets ──────> check every account ─> report
-//!                       faults: pause a ledger and meanwhile kill the queue's leader; kill a ledger's
+//!                       faults: pause a ledger and meanwhile kill the queue's leader,
+//!                               then kill a ledger's leader
 //! ```
 //!
 //! Invariant: no process and no directory is left behind, except with `--keep`.
@@ -79,11 +80,13 @@ impl Demo {
             result = Box::pin(run_demo(&directory, self.secs, seed, self.keep)) => result,
             interrupted = interruption() => Err(interrupted),
         };
+
         let is_kept = self.keep && result.is_ok();
         // A cluster that was running before is not stopped.
         if !is_kept && !matches!(result, Err(Error::ClusterRunning { .. })) {
             clean_up(&directory, self.dir.is_none()).await;
         }
+
         let (report, pages) = result?;
         output::out(&format!("\n{}", report.text()));
         if is_kept {
@@ -94,6 +97,7 @@ impl Demo {
         } else if report.is_ok() {
             output::out(&format!("\n{NEXT_STEP}"));
         }
+
         if let Some(path) = &self.json {
             fs::write(path, format!("{:#}\n", report.json())).map_err(Error::on(path))?;
         }
@@ -129,6 +133,7 @@ pub async fn clean_up(directory: &ClusterDir, is_temporary: bool) {
         Ok(_) | Err(Error::NoCluster { .. }) => {}
         Err(error) => output::note(&format!("error: {error}")),
     }
+
     if is_temporary
         && let Err(error) =
             fs::remove_dir_all(directory.path()).map_err(Error::on(directory.path()))
@@ -148,13 +153,32 @@ async fn start_shop(directory: &ClusterDir) -> Option<String> {
 
 /// Addresses of the web pages.
 fn pages(cluster: &ClusterFile, shop_url: Option<&str>) -> String {
-    let first_address =
-        |nodes: &[NodeEntry]| nodes.first().map(|node| node.http.clone()).unwrap_or_default();
-    let (phone, console) = (first_address(&cluster.app), first_address(&cluster.queue));
     // Browsers allow no passkeys on an IP address.
-    let phone = phone.replace("127.0.0.1", "localhost");
+    let phone = first_http_address(&cluster.app).replace("127.0.0.1", "localhost");
+    let console = first_http_address(&cluster.queue);
     let shop = shop_url.map(|url| format!("Tea shop: {url}\n")).unwrap_or_default();
     format!("Phone's page: http://{phone}/\n{shop}Queue console: http://{console}/console")
+}
+
+fn first_http_address(nodes: &[NodeEntry]) -> &str {
+    nodes.first().map_or("", |node| &node.http)
+}
+
+/// The time during which the users send packets.
+struct Timeline {
+    start: Instant,
+    secs: u64,
+}
+
+impl Timeline {
+    async fn sleep_until_percent(&self, percent: u64) {
+        sleep_until(self.start + Duration::from_millis(self.secs * 1000 * percent / 100)).await;
+    }
+
+    /// Prints an event with the seconds since the start.
+    fn note(&self, text: &str) {
+        output::note(&format!("{:>3} s  {text}", self.start.elapsed().as_secs()));
+    }
 }
 
 /// Starts the cluster, and runs the users and the faults. Returns the results, and the addresses of
@@ -169,43 +193,45 @@ async fn run_demo(
     output::note(
         "The users are in two sets, each with its own ledger; a share may go from one to the other",
     );
+
     let cluster =
         local::up(directory, &LocalClusterOptions { app: true, ..LocalClusterOptions::default() })
             .await?;
     let shop_url = if has_shop { start_shop(directory).await } else { None };
     let pages = pages(&cluster, shop_url.as_deref());
     output::out(&pages);
-    let load = Box::pin(SmallLoad::start(&cluster, seed)).await?;
-    let start = Instant::now();
-    let sleep_until_percent =
-        |percent: u64| sleep_until(start + Duration::from_millis(secs * 1000 * percent / 100));
-    let note = |text: &str| output::note(&format!("{:>3} s  {text}", start.elapsed().as_secs()));
 
-    sleep_until_percent(20).await;
+    let load = Box::pin(SmallLoad::start(&cluster, seed)).await?;
+    let timeline = Timeline { start: Instant::now(), secs };
+
+    timeline.sleep_until_percent(20).await;
     let credit_queue = CreditQueue::find(&cluster).await?;
-    note(
+    timeline.note(
         "The ledger of one of the two sets stops: credits wait in the queue, and phones show \"waiting\"",
     );
+
     let pause = async {
         let paused = pause_ledger(&cluster).await?;
-        note("The ledger works again, and pulls the credits: \"waiting\" becomes \"arrived\"");
+        timeline
+            .note("The ledger works again, and pulls the credits: \"waiting\" becomes \"arrived\"");
         Ok::<_, Error>(paused)
     };
     let kill = async {
         let credits = credit_queue.wait_for_credits().await;
-        note(&format!("The leader of the queue is killed while {credits} credits wait in it"));
+        timeline
+            .note(&format!("The leader of the queue is killed while {credits} credits wait in it"));
         let kill = credit_queue.kill_leader(directory, &cluster).await?;
-        note("The killed queue server is running again");
+        timeline.note("The killed queue server is running again");
         Ok((credits, kill))
     };
     let (paused, (queued_at_kill, queue_kill)) = tokio::try_join!(Box::pin(pause), Box::pin(kill))?;
 
-    sleep_until_percent(70).await;
-    note("The leader of a ledger is killed");
+    timeline.sleep_until_percent(70).await;
+    timeline.note("The leader of a ledger is killed");
     let ledger_kill = kill_ledger_leader(directory, &cluster).await?;
-    note("It is running again");
+    timeline.note("It is running again");
 
-    sleep_until_percent(100).await;
+    timeline.sleep_until_percent(100).await;
     let payments = Box::pin(load.finish(&cluster)).await?;
     let kills = [queue_kill, ledger_kill];
     Ok((DemoReport { seed, payments, paused, queued_at_kill, kills }, pages))

@@ -25,7 +25,7 @@ use crate::write_pause::pause_ledger_shard;
 const RESTART_DELAY: Duration = Duration::from_secs(3);
 /// How long a ledger shard accepts no writes.
 const WRITE_PAUSE_LENGTH: Duration = Duration::from_secs(5);
-/// How long credits gather in the queue before its leader is killed.
+/// How long credits accumulate in the queue before its leader is killed.
 const GATHERING_TIME: Duration = Duration::from_millis(2_500);
 /// How much longer the demo waits for a first credit. On a busy machine they reach the queue late.
 const FIRST_CREDIT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -34,7 +34,7 @@ const FIRST_CREDIT_TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSED_SHARD: u32 = 2 * SHARDS - 1;
 /// Pause between two test writes.
 const TEST_WRITE_PAUSE: Duration = Duration::from_millis(5);
-/// A test write to the queue is given up after this, and the next one begins.
+/// The timeout of a test write to the queue.
 const TEST_WRITE_TIMEOUT: Duration = Duration::from_millis(300);
 /// The cluster chooses the shard of a queue or an account. At most this many names or
 /// ids are tried to find one in a given shard.
@@ -72,11 +72,12 @@ pub(crate) async fn kill_ledger_leader(
 pub(crate) struct CreditQueue {
     name: String,
     shard: u32,
-    /// It is in the same shard.
+    /// A queue in the same shard, for the test writes.
     test_queue: TestQueue,
 }
 
 impl CreditQueue {
+    /// Finds the queue, and creates a queue for test writes in its shard.
     pub(crate) async fn find(cluster: &ClusterFile) -> Result<Self, Error> {
         let config = connection::client_config(cluster.addresses(NodeKind::Queue));
         let client = Client::new(config).map_err(Error::call("queue"))?;
@@ -86,7 +87,7 @@ impl CreditQueue {
         Ok(Self { name, shard, test_queue: TestQueue::create(client, shard).await? })
     }
 
-    /// Waits until credits have gathered, and returns their number. It is 0 if none comes in time.
+    /// Waits until credits have accumulated, and returns their number. It is 0 if none comes in time.
     pub(crate) async fn wait_for_credits(&self) -> u64 {
         sleep(GATHERING_TIME).await;
 
@@ -155,7 +156,9 @@ pub async fn longest_outage<T>(
     fault_task: impl Future<Output = T>,
 ) -> (T, Duration) {
     let mut fault_task = std::pin::pin!(fault_task);
-    let (mut last_success, mut longest) = (Instant::now(), Duration::ZERO);
+    let mut last_success = Instant::now();
+    let mut longest = Duration::ZERO;
+
     loop {
         tokio::select! {
             output = &mut fault_task => return (output, longest.max(last_success.elapsed())),
@@ -224,7 +227,8 @@ impl TestAccount {
 
     /// Credits one fen. Returns whether that succeeded.
     pub async fn write(&self) -> bool {
-        let (id, account): (Id, Id) = (rand::random(), self.account);
+        let id: Id = rand::random();
+        let account = self.account;
         let funded = self.endpoints.call(CALL_TIMEOUT, |channel| async move {
             let request = FundRequest {
                 id: id.to_vec().into(),

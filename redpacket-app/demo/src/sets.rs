@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::limits::CALL_TIMEOUT;
 
-/// A count of the credits must not delay the next one.
+/// The timeout for counting the credits. It is short, so that one count does not delay the next.
 const COUNT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The number of the app's sets.
@@ -40,7 +40,7 @@ pub fn queue_client(cluster: &ClusterFile) -> Result<Client, Error> {
 }
 
 impl Sets {
-    /// Asks the app.
+    /// Reads the number of sets from the app's settings. Fails if no app node answers.
     pub async fn of(cluster: &ClusterFile) -> Result<Self, Error> {
         let settings = phone_client(cluster)?.settings().await;
         let sets = settings.map_err(Error::call("read the app's settings"))?.sets;
@@ -69,7 +69,7 @@ impl Sets {
         let names: Vec<_> = (0..self.count.get()).map(|set| format!("credits-{set}")).collect();
         let replies = try_join_all(names.iter().map(|name| queues.get_queue(name))).await.ok()?;
         let counters = replies.into_iter().filter_map(|reply| reply.counters);
-        Some(counters.map(|it| it.visible + it.leased + it.delayed).sum())
+        Some(counters.map(|queue| queue.visible + queue.leased + queue.delayed).sum())
     }
 
     /// A random id. Consecutive values of `turn` select the sets in turn.

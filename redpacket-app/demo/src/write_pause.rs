@@ -40,14 +40,18 @@ async fn pause_once(
         .ok_or(Error::NoLeader { shard: "the ledger shard to be paused" })?;
     let (_, leader) = cluster.find(&leader)?;
     let mut client = BackupsClient::new(connection::connected(&leader.grpc).await?);
+
     let timeout_ms = u64::try_from((length + RESUME_MARGIN).as_millis()).unwrap_or(u64::MAX);
     let paused = client.pause_writes(PauseWritesRequest { shard, timeout_ms }).await;
     let paused = paused.map_err(|status| Error::call("pause a ledger shard")(status.message()))?;
+
     let start = Instant::now();
     sleep(length).await;
+
     let resumed = client.resume_writes(ResumeWritesRequest { shard }).await;
     let resumed =
         resumed.map_err(|status| Error::call("resume a ledger shard")(status.message()))?;
+
     if resumed.into_inner().index != paused.into_inner().index {
         return Err(Error::call("pause a ledger shard")("it accepted writes during the pause"));
     }

@@ -6,7 +6,7 @@
 //!
 //! Invariant: an account's row does not grow with the number of its journal entries.
 
-use tercet_machine::{ShardId, Tagged, TimestampMs};
+use tercet_machine::{Count as _, ShardId, Tagged, TimestampMs};
 
 use crate::ids::{AccountId, PacketId};
 use crate::limits::{MAX_BALANCE_FEN, MAX_CURRENCIES};
@@ -114,23 +114,32 @@ bilrost::empty_state_via_for_overwrite!(AccountStatus);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Customer {
     /// User or merchant.
+    #[bilrost(1)]
     pub kind: CustomerKind,
     /// Which transfers the account takes part in.
+    #[bilrost(2)]
     pub status: AccountStatus,
     /// The part of the balance that is reserved: the sum of the holds that debit the account.
+    #[bilrost(3)]
     pub held: Fen,
     /// Sum of the holds that credit the account.
+    #[bilrost(4)]
     pub incoming: Fen,
     /// The limit for the sum of the balance and `incoming`. If it is 0, only `MAX_BALANCE_FEN`
     /// applies.
+    #[bilrost(5)]
     pub max_balance: Fen,
     /// Number of holds that debit or credit the account.
+    #[bilrost(6)]
     pub holds: u32,
     /// Number of shares of packets that the customer has claimed and the ledger has not booked yet.
+    #[bilrost(7)]
     pub pending_credits: u32,
     /// Number of packets paid by the account that have money in escrow.
+    #[bilrost(8)]
     pub packets: u32,
     /// The newest lines of the account's statement.
+    #[bilrost(9)]
     pub statement: StatementTail,
 }
 
@@ -167,9 +176,11 @@ pub enum AccountBody {
     #[bilrost(tag(2), message)]
     Escrow {
         /// The account that paid for the packet. It is in the same shard as the escrow.
+        #[bilrost(1)]
         payer: AccountId,
         /// The day on which the payment counts towards the payer's spending limit, in the format of
         /// [`crate::SpendingLimit::day`]. It is 0 if the payment does not count.
+        #[bilrost(2)]
         limit_day: u64,
     },
     /// For [`AccountKey::Clearing`]. Each count is also the serial number of the last payment in
@@ -177,8 +188,10 @@ pub enum AccountBody {
     #[bilrost(tag(3), message)]
     Clearing {
         /// Payments sent to the other shard.
+        #[bilrost(1)]
         sent: u64,
         /// Payments received from the other shard.
+        #[bilrost(2)]
         received: u64,
     },
     /// For [`AccountKey::Issue`] and [`AccountKey::Suspense`].
@@ -192,12 +205,16 @@ tercet_machine::tagged_enum!(AccountBody::Internal);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Account {
     /// The currency of the balance.
+    #[bilrost(1)]
     pub currency: Currency,
     /// Credits minus debits.
+    #[bilrost(2)]
     pub balance: Fen,
     /// The time of the command that created the account.
+    #[bilrost(3)]
     pub opened: TimestampMs,
     /// The fields that depend on the kind of account.
+    #[bilrost(4)]
     pub body: AccountBody,
 }
 
@@ -240,15 +257,15 @@ impl Account {
     /// Checks that a credit of `amount` stays within the account's own limit. Refuses:
     /// `MaxBalanceExceeded`.
     pub(crate) fn check_max_balance(&self, amount: Fen) -> Result<(), Refusal> {
-        let customer_with_limit =
-            self.customer().filter(|customer| customer.max_balance > Fen::ZERO);
-        let Some(customer) = customer_with_limit else { return Ok(()) };
-        let balance = self.balance.0.saturating_add(customer.incoming.0);
-        if balance.saturating_add(amount.0) > customer.max_balance.0 {
-            Err(Refusal::MaxBalanceExceeded)
-        } else {
-            Ok(())
+        let Some(customer) = self.customer() else { return Ok(()) };
+        let has_limit = customer.max_balance > Fen::ZERO;
+
+        // Incoming holds count already, so that posting one cannot exceed the limit.
+        let with_holds = self.balance.0.saturating_add(customer.incoming.0);
+        if has_limit && with_holds.saturating_add(amount.0) > customer.max_balance.0 {
+            return Err(Refusal::MaxBalanceExceeded);
         }
+        Ok(())
     }
 
     /// Refuses: `InsufficientEscrow`, `InsufficientFunds`, `BalanceLimit`.
@@ -275,13 +292,13 @@ impl Transaction<'_> {
     /// A customer's account that is not closed. Refuses: `AccountUnknown`, `AccountClosed`.
     pub(crate) fn unclosed_customer(&self, account: AccountId) -> Result<Account, Refusal> {
         let row = self.account(AccountKey::Customer(account)).ok_or(Refusal::AccountUnknown)?;
-        if row.customer().is_some_and(Customer::is_open) {
-            Ok(row)
-        } else {
-            Err(Refusal::AccountClosed)
+        if !row.customer().is_some_and(Customer::is_open) {
+            return Err(Refusal::AccountClosed);
         }
+        Ok(row)
     }
 
+    /// Applies [`OpenAccount`], which lists the refusals.
     pub(crate) fn open_account(&mut self, open: &OpenAccount) -> OperationResult {
         let key = AccountKey::Customer(open.account);
         if let Some(account) = self.account(key) {
@@ -293,22 +310,26 @@ impl Transaction<'_> {
                 && account.currency == open.currency;
             return if is_same { Ok(Effect::Opened) } else { Err(Refusal::AccountDiffers) };
         }
+
         if !self.state.sums.contains_key(&open.currency) {
             if self.state.sums.len() >= MAX_CURRENCIES {
                 return Err(Refusal::TooManyCurrencies);
             }
             self.state.sums.entry(open.currency).or_default();
         }
+
         let body = AccountBody::Customer(Customer::new(open.kind));
         self.put_account(key, Account::new(open.currency, self.context.now, body));
-        self.state.counts.accounts = self.state.counts.accounts.saturating_add(1);
+        self.state.counts.accounts.increase(1);
         Ok(Effect::Opened)
     }
 
+    /// Applies [`RestrictAccount`], which lists the refusals.
     pub(crate) fn restrict_account(&mut self, restrict: &RestrictAccount) -> OperationResult {
         let RestrictAccount { account, max_balance, is_frozen } = *restrict;
         check_limit(max_balance)?;
         self.unclosed_customer(account)?;
+
         self.update_customer(account, |customer| {
             customer.max_balance = max_balance.unwrap_or(customer.max_balance);
             customer.status = match is_frozen {
@@ -320,9 +341,11 @@ impl Transaction<'_> {
         Ok(Effect::Updated)
     }
 
+    /// Applies [`crate::Operation::CloseAccount`], which lists the refusals.
     pub(crate) fn close_account(&mut self, account: AccountId) -> OperationResult {
         let row = self.account(AccountKey::Customer(account)).ok_or(Refusal::AccountUnknown)?;
         let customer = row.customer().ok_or(Refusal::AccountUnknown)?;
+
         if customer.holds > 0 {
             return Err(Refusal::HasHolds);
         }
@@ -335,6 +358,7 @@ impl Transaction<'_> {
         if row.balance != Fen::ZERO {
             return Err(Refusal::BalanceNotZero);
         }
+
         self.update_customer(account, |customer| customer.status = AccountStatus::Closed);
         Ok(Effect::Closed)
     }

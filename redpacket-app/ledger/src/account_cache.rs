@@ -51,7 +51,10 @@ impl AccountCache {
         let position = self.index.get(row)?;
         let is_unsaved =
             self.accounts.get(position).is_some_and(|cached| cached.state == CacheState::Unsaved);
-        (!is_unsaved).then_some(AccountSlot(position))
+        if is_unsaved {
+            return None;
+        }
+        Some(AccountSlot(position))
     }
 
     pub(crate) fn get(&self, slot: AccountSlot) -> &Account {
@@ -64,10 +67,10 @@ impl AccountCache {
     pub(crate) fn get_mut(&mut self, slot: AccountSlot) -> Option<&mut Account> {
         let cached = self.accounts.get_mut(slot.0);
         assert!(cached.is_some(), "an account slot is valid until its batch ends");
-        cached.map(|cached| {
-            cached.state = CacheState::Dirty;
-            &mut cached.account
-        })
+
+        let cached = cached?;
+        cached.state = CacheState::Dirty;
+        Some(&mut cached.account)
     }
 
     /// Adds the account at `row`, or replaces it.
@@ -80,9 +83,11 @@ impl AccountCache {
         if let Some(position) = self.index.get(row)
             && let Some(cached) = self.accounts.get_mut(position)
         {
-            (cached.account, cached.state) = (account, state);
+            cached.account = account;
+            cached.state = state;
             return AccountSlot(position);
         }
+
         let position = self.accounts.len();
         self.accounts.push(CachedAccount { row, state, account });
         self.index.set(row, position);

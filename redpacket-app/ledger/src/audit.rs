@@ -11,14 +11,15 @@
 //!
 //! The audit does not rely on the code that maintains the invariants. Here, "transfer" means the
 //! stored result of any operation that moved money. The time is linear in the rows that are read,
-//! and the memory does not depend on them.
+//! and the memory does not depend on them. The rows may be damaged, so arithmetic on stored values
+//! saturates.
 
 mod checksum;
 mod totals;
 
 use std::collections::BTreeMap;
 
-use tercet_machine::{LoadError, ShardId, Tagged, prefix_end};
+use tercet_machine::{Count as _, LoadError, ShardId, Tagged, prefix_end};
 
 use self::checksum::Checksums;
 use crate::account::{Account, AccountKey};
@@ -41,20 +42,25 @@ use crate::view::LedgerView;
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct AuditCheckpoint {
     /// The last audited entry.
+    #[bilrost(1)]
     pub last: JournalNumber,
     /// The hash of the journal up to `last`.
+    #[bilrost(2)]
     hash: ChainHash,
     /// The sums of the balances, without `held`.
+    #[bilrost(3)]
     pub sums: BTreeMap<Currency, BalanceSums>,
     /// The balances of the clearing, issue and suspense accounts.
-    #[bilrost(encoding(map<general, tercet_machine::Wide>))]
+    #[bilrost(tag(4), encoding(map<general, tercet_machine::Wide>))]
     balances: BTreeMap<AccountKey, i128>,
     /// The number of payments to each other shard.
+    #[bilrost(5)]
     pub sent: BTreeMap<(ShardId, Currency), u64>,
     /// The number of payments from each other shard.
+    #[bilrost(6)]
     pub received: BTreeMap<(ShardId, Currency), u64>,
     /// The checksum of the balances of all escrows.
-    #[bilrost(encoding(tercet_machine::Wide))]
+    #[bilrost(tag(7), encoding(tercet_machine::Wide))]
     escrows: u128,
 }
 
@@ -95,13 +101,16 @@ struct Auditor<'a> {
 }
 
 impl LedgerView<'_> {
-    /// Audits the whole shard.
+    /// Audits the whole shard. Errors: as for [`Self::audit_since`].
     pub fn audit(&self) -> Result<ShardAudit, LoadError> {
         self.audit_since(AuditCheckpoint::default(), &mut |_, _| Ok(()))
     }
 
     /// Audits the entries after `checkpoint` and what is open. From the empty checkpoint it audits
     /// all rows. The rows must not change meanwhile.
+    ///
+    /// Discrepancies are returned in the result. Errors: the store fails, a row does not decode, or `visit`
+    /// fails.
     pub fn audit_since(
         &self,
         checkpoint: AuditCheckpoint,
@@ -116,6 +125,7 @@ impl LedgerView<'_> {
             new_line_count: 0,
             checksums: Checksums::default(),
         };
+
         auditor.check_journal(visit)?;
         auditor.check_totals()?;
         Ok(ShardAudit { discrepancies: auditor.discrepancies, checkpoint: auditor.checkpoint })
@@ -123,15 +133,18 @@ impl LedgerView<'_> {
 
     /// Whether the journal contains the entries from which `checkpoint` was computed.
     pub fn has_checkpoint(&self, checkpoint: &AuditCheckpoint) -> Result<bool, LoadError> {
-        let is_empty = checkpoint.last == JournalNumber(0);
-        Ok(is_empty
-            || self.journal(checkpoint.last, 1)?.hashes == [(checkpoint.last, checkpoint.hash)])
+        if checkpoint.last == JournalNumber(0) {
+            return Ok(true);
+        }
+        let page = self.journal(checkpoint.last, 1)?;
+        Ok(page.hashes == [(checkpoint.last, checkpoint.hash)])
     }
 
     /// The journal entry that was booked under `key`.
     pub fn entry_of(&self, key: IdempotencyKey) -> Result<Option<JournalEntry>, LoadError> {
-        let number = self.transfer(key)?.and_then(|stored| stored.effect.journal_number());
-        number.map_or(Ok(None), |number| self.journal_entry(number))
+        let Some(stored) = self.transfer(key)? else { return Ok(None) };
+        let Some(number) = stored.effect.journal_number() else { return Ok(None) };
+        self.journal_entry(number)
     }
 }
 
@@ -148,36 +161,44 @@ impl JournalEntry {
     }
 }
 
-const fn increment(count: &mut u64) {
-    *count = count.saturating_add(1);
-}
-
 impl Auditor<'_> {
-    fn check(&mut self, holds: bool, discrepancy: Discrepancy) {
-        if !holds && self.discrepancies.len() < MAX_DISCREPANCIES {
+    /// Reports `discrepancy` if `is_satisfied` is false.
+    fn check(&mut self, is_satisfied: bool, discrepancy: Discrepancy) {
+        if !is_satisfied {
+            self.report(discrepancy);
+        }
+    }
+
+    fn report(&mut self, discrepancy: Discrepancy) {
+        if self.discrepancies.len() < MAX_DISCREPANCIES {
             self.discrepancies.push(discrepancy);
         }
     }
 
+    /// Checks the entries after the checkpoint, page by page, and advances the checkpoint.
     fn check_journal(&mut self, visit: EntryVisitor<'_>) -> Result<(), LoadError> {
         let from = rows::journal(self.checkpoint.last.next());
         let end = prefix_end(&[rows::JOURNAL]);
         rows::scan(self.view.rows, from.as_slice(), &end, &mut |first, page: HashedPage| {
             let expected = self.checkpoint.last.next();
             self.check(first == expected, Discrepancy::JournalGap { expected, found: first });
+
             for (number, entry) in (first.0..).map(JournalNumber).zip(entries_of(first, &page)?) {
                 self.checkpoint.last = number;
                 self.check_entry(number, &entry)?;
                 visit(number, &entry)?;
             }
+
             let AuditCheckpoint { last, hash, .. } = self.checkpoint;
             self.check(page.follows(hash, first), Discrepancy::ChainBroken { last });
             self.checkpoint.hash = page.hash;
+
             if self.new_line_count >= AUDIT_STATEMENT_LINES {
                 self.check_statements()?;
             }
             Ok(true)
         })?;
+
         self.check_statements()
     }
 
@@ -186,35 +207,48 @@ impl Auditor<'_> {
         number: JournalNumber,
         entry: &JournalEntry,
     ) -> Result<(), LoadError> {
-        let (key, currency) = (entry.key, entry.money.currency);
+        let key = entry.key;
         let fen = i128::from(entry.money.amount.0);
         self.check(fen > 0, Discrepancy::AmountNotPositive { number });
+
+        let line = StoredLine { number, kind: entry.kind() };
         for (account, change, balance) in [
             (entry.debit, fen.saturating_neg(), entry.debit_balance),
             (entry.credit, fen, entry.credit_balance),
         ] {
-            self.checkpoint.sums.entry(currency).or_default().add(account, change);
-            self.check_change(account, (number, entry.kind()), change, balance)?;
+            self.checkpoint.sums.entry(entry.money.currency).or_default().add(account, change);
+            self.check_change(account, line, change, balance)?;
         }
-        let payments = match (entry.received_payment(), entry.credit) {
-            (Some((source, _)), _) => Some(self.checkpoint.received.entry((source, currency))),
-            (_, AccountKey::Clearing(to, _)) => Some(self.checkpoint.sent.entry((to, currency))),
-            _ => None,
-        };
-        let serial = payments.map_or(0, |payments| {
-            let count = payments.or_default();
-            increment(count);
-            *count
-        });
+
+        let serial = self.count_payment(entry);
         self.check(entry.serial == serial, Discrepancy::SerialGap { number });
+
         match self.view.transfer(key)? {
             Some(stored) => self.check(
                 stored.effect.journal_number() == Some(number),
                 Discrepancy::TransferEntryDiffers { key },
             ),
-            None => self.check(false, Discrepancy::TransferLost { key, number }),
+            None => self.report(Discrepancy::TransferLost { key, number }),
         }
+
         self.check_order(number, entry)
+    }
+
+    /// Counts an entry that sends or receives a payment between shards, and returns the serial number that
+    /// it must have. That is 0 for any other entry.
+    fn count_payment(&mut self, entry: &JournalEntry) -> u64 {
+        let currency = entry.money.currency;
+        let payments = if let Some((source, _)) = entry.received_payment() {
+            self.checkpoint.received.entry((source, currency))
+        } else if let AccountKey::Clearing(target, _) = entry.credit {
+            self.checkpoint.sent.entry((target, currency))
+        } else {
+            return 0;
+        };
+
+        let count = payments.or_default();
+        count.increase(1);
+        *count
     }
 
     /// Checks that `balance` is the previous balance of the account plus `change`.
@@ -231,7 +265,8 @@ impl Auditor<'_> {
                 let empty = NewLines { lines: Vec::new(), before, balance: before };
                 let new = self.new_lines.entry(id).or_insert(empty);
                 new.lines.push(line);
-                self.new_line_count = self.new_line_count.saturating_add(1);
+                self.new_line_count.increase(1);
+
                 self.checksums.statement_lines.add(id.0, 1);
                 self.checksums.statement_rows.add(id.0, 1);
                 &mut new.balance
@@ -249,9 +284,10 @@ impl Auditor<'_> {
                 self.checkpoint.balances.entry(account).or_default()
             }
         };
+
         *running = running.saturating_add(change);
         let is_sum = *running == i128::from(balance.0);
-        self.check(is_sum, Discrepancy::RunningBalanceDiffers { account, number: line.0 });
+        self.check(is_sum, Discrepancy::RunningBalanceDiffers { account, number: line.number });
         Ok(())
     }
 
@@ -267,7 +303,9 @@ impl Auditor<'_> {
             (REFUND_CODE, AccountKey::Customer(_), _) => false,
             _ => return Ok(()),
         };
-        let (order, amount) = (OrderId(entry.memo), entry.money.amount);
+
+        let order = OrderId(entry.memo);
+        let amount = entry.money.amount;
         let matches = self.view.order(order)?.is_some_and(|row| match row.state {
             OrderState::Paid(paid) if is_payment => {
                 paid.entry == number && row.money == entry.money
@@ -276,8 +314,12 @@ impl Auditor<'_> {
             OrderState::Open | OrderState::Closed(_) => false,
         });
         self.check(matches, Discrepancy::OrderDiffers { order });
-        let Checksums { order_payments, order_refunds, .. } = &mut self.checksums;
-        if is_payment { order_payments } else { order_refunds }.add(order.0, amount.0);
+
+        if is_payment {
+            self.checksums.order_payments.add(order.0, amount.0);
+        } else {
+            self.checksums.order_refunds.add(order.0, amount.0);
+        }
         Ok(())
     }
 
@@ -286,31 +328,49 @@ impl Auditor<'_> {
         self.new_line_count = 0;
         let mut journal = JournalReader::new(self.view.rows);
         for (id, new) in core::mem::take(&mut self.new_lines) {
-            let (Some(&(first, _)), Some(&(last, _))) = (new.lines.first(), new.lines.last())
-            else {
-                continue;
-            };
-            let account = AccountKey::Customer(id);
-            let Some(row) = self.view.account(account)? else {
-                self.check(false, Discrepancy::AccountMissing { account });
-                continue;
-            };
-            let (stored, is_newest) = self.read_lines(id, &row, first, last)?;
-            let (previous, lines) = match stored.split_first() {
-                Some(((number, _), lines)) if *number < first => (Some(*number), lines),
-                _ => (None, stored.as_slice()),
-            };
-            if lines != new.lines {
-                self.check(false, Discrepancy::StatementDiffers { account: id, number: first });
-                continue;
-            }
-            let previous = previous.map(|number| journal.entry(number)).transpose()?.flatten();
-            let change = previous.and_then(|entry| entry.change_of(id));
-            let is_sum = change.map_or(0, |(_, balance)| i128::from(balance.0)) == new.before;
-            self.check(is_sum, Discrepancy::RunningBalanceDiffers { account, number: first });
-            if is_newest {
-                self.check_row(account, &row, new.balance);
-            }
+            self.check_statement(id, &new, &mut journal)?;
+        }
+        Ok(())
+    }
+
+    fn check_statement(
+        &mut self,
+        id: AccountId,
+        new: &NewLines,
+        journal: &mut JournalReader<'_>,
+    ) -> Result<(), LoadError> {
+        let (Some(first), Some(last)) = (new.lines.first(), new.lines.last()) else {
+            return Ok(());
+        };
+        let account = AccountKey::Customer(id);
+        let Some(row) = self.view.account(account)? else {
+            self.report(Discrepancy::AccountMissing { account });
+            return Ok(());
+        };
+
+        let (stored, is_newest) = self.read_lines(id, &row, first.number, last.number)?;
+        let (previous_line, lines) = match stored.split_first() {
+            Some((line, lines)) if line.number < first.number => (Some(line), lines),
+            _ => (None, stored.as_slice()),
+        };
+        if lines != new.lines {
+            self.report(Discrepancy::StatementDiffers { account: id, number: first.number });
+            return Ok(());
+        }
+
+        // The new lines must continue from the balance after the previous line, or from zero.
+        let mut previous_balance = Fen::ZERO;
+        if let Some(line) = previous_line
+            && let Some(entry) = journal.entry(line.number)?
+            && let Some((_, balance)) = entry.change_of(id)
+        {
+            previous_balance = balance;
+        }
+        let is_sum = i128::from(previous_balance.0) == new.before;
+        self.check(is_sum, Discrepancy::RunningBalanceDiffers { account, number: first.number });
+
+        if is_newest {
+            self.check_row(account, &row, new.balance);
         }
         Ok(())
     }
@@ -325,15 +385,25 @@ impl Auditor<'_> {
         last: JournalNumber,
     ) -> Result<(Vec<StoredLine>, bool), LoadError> {
         let tail = tail_of(id, row)?;
-        let (mut lines, mut is_newest) = (Vec::new(), true);
-        let mut add = |row: Vec<StoredLine>| {
-            row.into_iter().rev().all(|line| {
-                is_newest &= line.0 <= last;
-                lines.extend((line.0 <= last).then_some(line));
-                line.0 >= first
-            })
-        };
         let has_tail = !tail.is_empty();
+
+        // Walk backwards: first through the tail, then through the older rows.
+        let mut lines = Vec::new();
+        let mut is_newest = true;
+        // Returns whether older lines are needed.
+        let mut add = |row: Vec<StoredLine>| {
+            for line in row.into_iter().rev() {
+                if line.number <= last {
+                    lines.push(line);
+                } else {
+                    is_newest = false;
+                }
+                if line.number < first {
+                    return false;
+                }
+            }
+            true
+        };
         let mut needs_more = Ok(add(tail));
         if needs_more == Ok(true) {
             let from = rows::statement(id, JournalNumber(0));
@@ -344,6 +414,8 @@ impl Auditor<'_> {
             })?;
         }
         needs_more?;
+
+        // With an empty tail, later lines can be in a row that the walk has not seen.
         if is_newest && !has_tail {
             let from = rows::statement(id, last.next());
             let to = rows::statement(id, JournalNumber(u64::MAX));
@@ -352,6 +424,7 @@ impl Auditor<'_> {
                 false
             })?;
         }
+
         lines.reverse();
         Ok((lines, is_newest))
     }
@@ -365,21 +438,27 @@ impl Auditor<'_> {
         let row = self.view.account(account)?;
         match &row {
             Some(row) => self.check_row(account, row, summed),
-            None => self.check(false, Discrepancy::AccountMissing { account }),
+            None => self.report(Discrepancy::AccountMissing { account }),
         }
         Ok(row)
     }
 
+    /// Checks the row of an account whose entries add up to `summed`.
     fn check_row(&mut self, account: AccountKey, row: &Account, summed: i128) {
-        let (stored, available) = (row.balance, row.available());
+        let stored = row.balance;
         let differs = Discrepancy::BalanceDiffers { account, stored, summed };
         self.check(i128::from(stored.0) == summed, differs);
+
+        let available = row.available();
         let may_be_negative = matches!(account, AccountKey::Issue(_) | AccountKey::Clearing(..));
         let below_zero = Discrepancy::BelowZero { account, available };
         self.check(available >= Fen::ZERO || may_be_negative, below_zero);
+
         if let (AccountKey::Customer(account), Some(customer)) = (account, row.customer()) {
             let is_empty = stored == Fen::ZERO
-                && [customer.holds, customer.pending_credits, customer.packets] == [0; 3];
+                && customer.holds == 0
+                && customer.pending_credits == 0
+                && customer.packets == 0;
             self.check(customer.is_open() || is_empty, Discrepancy::ClosedNotEmpty { account });
         }
     }
@@ -387,6 +466,7 @@ impl Auditor<'_> {
 
 /// The newest lines of a statement, which are in the account's row.
 fn tail_of(id: AccountId, row: &Account) -> Result<Vec<StoredLine>, LoadError> {
-    let tail = row.customer().map_or(Ok(Vec::new()), |customer| customer.statement.read());
+    let Some(customer) = row.customer() else { return Ok(Vec::new()) };
+    let tail = customer.statement.read();
     tail.map_err(|error| LoadError::row(rows::account(AccountKey::Customer(id)).as_slice(), error))
 }

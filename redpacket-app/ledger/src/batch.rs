@@ -4,11 +4,21 @@
 //! is applied as a whole or not at all, and never leaves its shard. A refusal affects no operation
 //! outside its chain.
 
+use tercet_machine::Count as _;
+
 use crate::account::{Account, AccountKey};
 use crate::operation::{BatchItem, Operation};
 use crate::refusal::Refusal;
 use crate::reply::OperationResult;
 use crate::transaction::Transaction;
+
+/// The item that made a chain fail.
+#[derive(Clone, Copy)]
+struct ChainFailure {
+    /// Its position in the chain.
+    position: usize,
+    refusal: Refusal,
+}
 
 impl Transaction<'_> {
     /// Applies an operation, or returns the stored result if it is a repeat. For
@@ -23,6 +33,7 @@ impl Transaction<'_> {
         if let Some(result) = self.earlier_result(&slot, operation) {
             return result;
         }
+
         let result = self.execute(operation);
         match result {
             Ok(effect) => self.store_effect(&slot, operation, effect),
@@ -43,8 +54,9 @@ impl Transaction<'_> {
     }
 
     fn payer_has_pending_credits(&self, operation: &Operation) -> bool {
-        let payer = operation.payer().and_then(|payer| self.account(AccountKey::Customer(payer)));
-        let customer = payer.as_ref().and_then(Account::customer);
+        let Some(payer) = operation.payer() else { return false };
+        let account = self.account(AccountKey::Customer(payer));
+        let customer = account.as_ref().and_then(Account::customer);
         customer.is_some_and(|customer| customer.pending_credits > 0)
     }
 
@@ -83,25 +95,26 @@ impl Transaction<'_> {
     pub(crate) fn apply_batch(&mut self, items: &[BatchItem]) -> Vec<OperationResult> {
         let mut results = Vec::with_capacity(items.len());
         let mut remaining = items;
-        while let Some(first) = remaining.first() {
+
+        while let Some((first, after_first)) = remaining.split_first() {
             if let [check, item, after_item @ ..] = remaining
                 && let Operation::CheckPassword(attempt) = &check.operation
                 && check.is_linked
                 && !item.is_linked
             {
+                // Not a chain: a rollback would undo the count of a wrong attempt.
                 results.extend(self.apply_with_password(attempt, item));
                 remaining = after_item;
             } else if first.is_linked {
                 let linked_items = remaining.iter().take_while(|item| item.is_linked).count();
                 let is_unterminated = linked_items == remaining.len();
-                let length =
-                    if is_unterminated { linked_items } else { linked_items.saturating_add(1) };
+                let length = if is_unterminated { linked_items } else { linked_items.plus(1) };
                 let (chain, after_chain) = remaining.split_at(length);
                 self.apply_chain(chain, is_unterminated, &mut results);
                 remaining = after_chain;
             } else {
                 results.push(self.apply(&first.operation, first.is_first_attempt));
-                remaining = remaining.split_at(1).1;
+                remaining = after_first;
             }
         }
         results
@@ -121,33 +134,45 @@ impl Transaction<'_> {
         is_unterminated: bool,
         results: &mut Vec<OperationResult>,
     ) {
-        // The position of the item that was refused, and its refusal.
-        let mut failure =
-            is_unterminated.then(|| (chain.len().saturating_sub(1), Refusal::ChainUnterminated));
-        if failure.is_none() {
-            self.begin_chain();
-            let start = results.len();
-            for (position, item) in chain.iter().enumerate() {
-                match self.apply(&item.operation, item.is_first_attempt) {
-                    Ok(effect) => results.push(Ok(effect)),
-                    Err(refusal) => {
-                        failure = Some((position, refusal));
-                        break;
-                    }
+        let failure = if is_unterminated {
+            ChainFailure { position: chain.len().minus(1), refusal: Refusal::ChainUnterminated }
+        } else {
+            match self.try_chain(chain, results) {
+                Ok(()) => return,
+                Err(failure) => failure,
+            }
+        };
+
+        for (position, item) in chain.iter().enumerate() {
+            let refusal =
+                if position == failure.position { failure.refusal } else { Refusal::LinkedFailed };
+            results.push(self.earlier_success(&item.operation).unwrap_or(Err(refusal)));
+        }
+    }
+
+    /// Applies a chain and appends its results. If an item is refused, rolls the chain back, appends
+    /// nothing, and stores only that refusal.
+    fn try_chain(
+        &mut self,
+        chain: &[BatchItem],
+        results: &mut Vec<OperationResult>,
+    ) -> Result<(), ChainFailure> {
+        let results_before = results.len();
+        self.begin_chain();
+
+        for (position, item) in chain.iter().enumerate() {
+            match self.apply(&item.operation, item.is_first_attempt) {
+                Ok(effect) => results.push(Ok(effect)),
+                Err(refusal) => {
+                    self.roll_back_chain();
+                    results.truncate(results_before);
+                    self.store_refusal(&item.operation, refusal);
+                    return Err(ChainFailure { position, refusal });
                 }
             }
-            let Some((position, refusal)) = failure else { return self.commit_chain() };
-            self.roll_back_chain();
-            results.truncate(start);
-            if let Some(item) = chain.get(position) {
-                self.store_refusal(&item.operation, refusal);
-            }
         }
-        for (position, item) in chain.iter().enumerate() {
-            let earlier_success = self.earlier_success(&item.operation);
-            let own_failure = failure.filter(|(failed_position, _)| *failed_position == position);
-            let refusal = own_failure.map_or(Refusal::LinkedFailed, |(_, refusal)| refusal);
-            results.push(earlier_success.unwrap_or(Err(refusal)));
-        }
+
+        self.commit_chain();
+        Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Packs the stored results of operations into rows. A bucket is one row, which holds the results
+//! Packs the stored results of operations into rows. A bucket is one row, which stores the results
 //! of all idempotency keys that differ only in the last six bits.
 //!
 //! ```text
@@ -72,28 +72,41 @@ impl Buckets {
         stored: Option<&Bytes>,
     ) -> Result<BucketSlot, DecodeError> {
         let stored = stored.cloned().unwrap_or_default();
-        let ids = results(&stored)
-            .try_fold(0, |ids, decoded| decoded.map(|(last_byte, _)| ids | bit(last_byte)))?;
+        let mut ids = 0;
+        for decoded in results(&stored) {
+            let (last_byte, _) = decoded?;
+            ids |= bit(last_byte);
+        }
+
         let bucket = self.buckets.len();
         self.buckets.push(Bucket { row, ids, stored, newest: 0 });
         self.index.set(row, bucket);
         Ok(BucketSlot { bucket, last_byte })
     }
 
+    /// The result in this slot, from this batch or an earlier one.
     pub(crate) fn get(&self, slot: BucketSlot) -> Option<StoredResult> {
         let bucket = self.buckets.get(slot.bucket)?;
         if bucket.ids & bit(slot.last_byte) == 0 {
             return None;
         }
-        let added = self.added_to(bucket).find(|added| added.last_byte == slot.last_byte);
-        added.map(|added| added.result).or_else(|| find(&bucket.stored, slot.last_byte).ok()?)
+
+        match self.added_to(bucket).find(|added| added.last_byte == slot.last_byte) {
+            Some(added) => Some(added.result),
+            // `load` has decoded the whole row, so this cannot fail.
+            None => find(&bucket.stored, slot.last_byte).ok()?,
+        }
     }
 
     /// The results that the batch added to a bucket, the newest first.
     fn added_to(&self, bucket: &Bucket) -> impl Iterator<Item = &AddedResult> {
-        let result_at =
-            |position: u32| self.added.get(usize::try_from(position.checked_sub(1)?).ok()?);
-        std::iter::successors(result_at(bucket.newest), move |added| result_at(added.previous))
+        std::iter::successors(self.follow(bucket.newest), |added| self.follow(added.previous))
+    }
+
+    /// The result that a link of the list points to, see [`Bucket::newest`].
+    fn follow(&self, link: u32) -> Option<&AddedResult> {
+        let position = usize::try_from(link.checked_sub(1)?).ok()?;
+        self.added.get(position)
     }
 
     /// Stores a result, and replaces an older one with the same id.
@@ -101,6 +114,7 @@ impl Buckets {
         if self.get(slot).is_some() {
             self.remove(slot);
         }
+
         let Some(bucket) = self.buckets.get_mut(slot.bucket) else { return };
         self.added.push(AddedResult { last_byte: slot.last_byte, result, previous: bucket.newest });
         bucket.newest = u32::try_from(self.added.len()).unwrap_or_default();
@@ -118,8 +132,10 @@ impl Buckets {
                 encode_result(last_byte, &result, &mut remaining_results);
             }
         }
+
         if let Some(bucket) = self.buckets.get_mut(slot.bucket) {
-            (bucket.stored, bucket.newest) = (remaining_results.finish(), 0);
+            bucket.stored = remaining_results.finish();
+            bucket.newest = 0;
         }
     }
 
@@ -127,11 +143,13 @@ impl Buckets {
     pub(crate) fn write(&mut self, rows: &mut Rows) {
         for bucket in self.buckets.iter().filter(|bucket| bucket.newest != 0) {
             rows.write_at(bucket.row, |out| {
-                self.added_to(bucket)
-                    .for_each(|added| encode_result(added.last_byte, &added.result, out));
+                for added in self.added_to(bucket) {
+                    encode_result(added.last_byte, &added.result, out);
+                }
                 out.raw(&bucket.stored);
             });
         }
+
         self.index.clear();
         self.buckets.clear();
         self.added.clear();
@@ -158,11 +176,13 @@ fn results(bucket: &Bytes) -> impl Iterator<Item = Result<(u8, StoredResult), De
 
 /// The result of the id with this last byte. Errors: the row is damaged.
 pub(crate) fn find(bucket: &Bytes, last_byte: u8) -> Result<Option<StoredResult>, DecodeError> {
-    results(bucket)
-        // The search also stops at an error, so that the error is returned.
-        .find(|decoded| decoded.as_ref().map_or(true, |(byte, _)| *byte == last_byte))
-        .transpose()
-        .map(|decoded| decoded.map(|(_, result)| result))
+    for decoded in results(bucket) {
+        let (byte, result) = decoded?;
+        if byte == last_byte {
+            return Ok(Some(result));
+        }
+    }
+    Ok(None)
 }
 
 /// All results in a row, with their keys. Errors: the row is damaged.
@@ -171,12 +191,15 @@ pub(crate) fn decode_row(
     value: &[u8],
 ) -> Result<Vec<(IdempotencyKey, StoredResult)>, LoadError> {
     let mut row_key = key.to_vec();
-    let with_key = |decoded: Result<(u8, StoredResult), DecodeError>| {
+    let mut decoded_results = Vec::new();
+    for decoded in results(&Bytes::copy_from_slice(value)) {
         let (last_byte, result) = decoded.map_err(|error| LoadError::row(key, error))?;
+
+        // The idempotency key is the key of the row with another last byte.
         if let Some(last) = row_key.last_mut() {
             *last = last_byte;
         }
-        Ok((rows::decode_key(&row_key)?, result))
-    };
-    results(&Bytes::copy_from_slice(value)).map(with_key).collect()
+        decoded_results.push((rows::decode_key(&row_key)?, result));
+    }
+    Ok(decoded_results)
 }

@@ -18,7 +18,7 @@ use crate::operation::{BatchItem, CreditShare, Operation, PasswordCheck};
 use crate::order_expiry::DueOrders;
 use crate::refusal::Refusal;
 use crate::repair::Repair;
-use crate::row_key::{KeyList, RowKey};
+use crate::row_key::KeyList;
 use crate::rows;
 
 /// A command of a ledger shard.
@@ -57,10 +57,13 @@ impl Tagged for Command {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct DueHold {
     /// The hold.
+    #[bilrost(1)]
     pub hold: TransferId,
     /// Its debit account.
+    #[bilrost(2)]
     pub debit: AccountId,
     /// The account that is credited if the hold is posted.
+    #[bilrost(3)]
     pub credit: AccountKey,
 }
 
@@ -88,20 +91,31 @@ impl Command {
         if self.check_sizes().is_err() {
             return;
         }
+
         let operations = if let Self::Batch(items) = self { items.len() } else { 1 };
         let mut list = KeyList::for_operations(operations);
         match self {
             Self::Single(operation) => operation.keys(&mut list),
             Self::Published(_) => {}
-            Self::Repair(repairs) => repairs.iter().for_each(|repair| repair.keys(keys)),
-            Self::ExpireOrders(due) => {
-                due.orders.iter().for_each(|order| list.push(&rows::order(*order)));
+            Self::Repair(repairs) => {
+                for repair in repairs {
+                    repair.keys(keys);
+                }
             }
-            Self::Batch(items) => items.iter().for_each(|item| item.operation.keys(&mut list)),
+            Self::ExpireOrders(due) => {
+                for order in &due.orders {
+                    list.push(&rows::order(*order));
+                }
+            }
+            Self::Batch(items) => {
+                for item in items {
+                    item.operation.keys(&mut list);
+                }
+            }
             Self::Tick(due_holds) => {
                 for due in due_holds {
                     list.push(&rows::hold(due.hold));
-                    list.push(&rows::account(AccountKey::Customer(due.debit)));
+                    list.push(&rows::customer(due.debit));
                     list.push(&rows::account(due.credit));
                 }
             }
@@ -111,7 +125,8 @@ impl Command {
 }
 
 impl BatchItem {
-    /// As [`Command::check_sizes`], for the items of one caller before they join those of others.
+    /// As [`Command::check_sizes`], for the items of one caller before a server batches them with those of
+    /// other callers.
     pub fn check_sizes(items: &[Self]) -> Result<(), Refusal> {
         if items.len() > MAX_BATCH_ITEMS {
             return Err(Refusal::BatchTooLarge);
@@ -121,7 +136,7 @@ impl BatchItem {
 }
 
 impl Operation {
-    /// All other operations have a fixed size. Refuses: `DetailsTooLarge`.
+    /// Checks the operations that have fields of variable size. Refuses: `DetailsTooLarge`.
     fn check_sizes(&self) -> Result<(), Refusal> {
         let fits = match self {
             Self::PayPacket(pay) => pay.details.len() <= MAX_DETAILS_BYTES,
@@ -143,102 +158,98 @@ impl Operation {
 
     /// Appends the keys of the rows that the operation reads, at most `MAX_KEYS_PER_OPERATION`.
     fn keys(&self, list: &mut KeyList) {
-        let mut add = |key: RowKey| list.push(&key);
-        self.for_each_idempotency_key(&mut |key| add(rows::bucket(key).0));
-        let account = rows::account;
-        let customer = |account: AccountId| rows::account(AccountKey::Customer(account));
+        self.for_each_idempotency_key(&mut |key| list.push(&rows::bucket(key).row));
+
         match self {
-            Self::OpenAccount(open) => add(customer(open.account)),
-            Self::RestrictAccount(restrict) => add(customer(restrict.account)),
-            Self::CloseAccount(account) => add(customer(*account)),
+            Self::OpenAccount(open) => list.push(&rows::customer(open.account)),
+            Self::RestrictAccount(restrict) => list.push(&rows::customer(restrict.account)),
+            Self::CloseAccount(account) => list.push(&rows::customer(*account)),
             Self::Fund(body) | Self::Withdraw(body) => {
-                add(customer(body.account));
-                add(account(AccountKey::Issue(body.money.currency)));
+                list.push(&rows::customer(body.account));
+                list.push(&rows::account(AccountKey::Issue(body.money.currency)));
             }
             Self::Transfer(transfer) => {
-                add(customer(transfer.debit));
-                add(customer(transfer.credit));
+                list.push(&rows::customer(transfer.debit));
+                list.push(&rows::customer(transfer.credit));
             }
             Self::Hold(hold) => {
-                add(customer(hold.debit));
-                add(customer(hold.credit));
-                add(account(AccountKey::Clearing(hold.to_shard, hold.money.currency)));
+                list.push(&rows::customer(hold.debit));
+                list.push(&rows::customer(hold.credit));
+                list.push(&rows::clearing(hold.to_shard, hold.money.currency));
             }
             Self::CrossShardTransfer(body) => {
-                add(customer(body.transfer.debit));
-                let currency = body.transfer.money.currency;
-                add(account(AccountKey::Clearing(body.to_shard, currency)));
+                list.push(&rows::customer(body.transfer.debit));
+                list.push(&rows::clearing(body.to_shard, body.transfer.money.currency));
             }
             Self::PostHold(post) => {
-                add(rows::hold(post.hold));
-                add(customer(post.debit));
-                add(account(post.credit));
+                list.push(&rows::hold(post.hold));
+                list.push(&rows::customer(post.debit));
+                list.push(&rows::account(post.credit));
             }
             Self::VoidHold(void) => {
-                add(rows::hold(void.hold));
-                add(customer(void.debit));
-                add(account(void.credit));
+                list.push(&rows::hold(void.hold));
+                list.push(&rows::customer(void.debit));
+                list.push(&rows::account(void.credit));
             }
             Self::PayPacket(pay) => {
-                add(customer(pay.payer));
-                add(account(AccountKey::Escrow(pay.packet)));
-                add(rows::spending_limit(pay.payer));
+                list.push(&rows::customer(pay.payer));
+                list.push(&rows::account(AccountKey::Escrow(pay.packet)));
+                list.push(&rows::spending_limit(pay.payer));
             }
             Self::SetSpendingLimit(limit) => {
-                add(customer(limit.account));
-                add(rows::spending_limit(limit.account));
+                list.push(&rows::customer(limit.account));
+                list.push(&rows::spending_limit(limit.account));
             }
             Self::SettleOrCancel(_) => {}
             Self::SetMerchant(set) => {
-                add(customer(set.merchant));
-                add(rows::merchant(set.merchant));
+                list.push(&rows::customer(set.merchant));
+                list.push(&rows::merchant(set.merchant));
             }
             Self::PlaceOrder(place) => {
-                add(rows::order(place.order));
-                add(customer(place.merchant));
+                list.push(&rows::order(place.order));
+                list.push(&rows::customer(place.merchant));
             }
-            Self::CloseOrder(close) => add(rows::order(close.order)),
+            Self::CloseOrder(close) => list.push(&rows::order(close.order)),
             Self::PayOrder(pay) => {
-                add(rows::order(pay.order));
-                add(customer(pay.payer));
-                add(customer(pay.merchant));
-                add(account(AccountKey::Clearing(pay.to_shard, pay.money.currency)));
-                add(rows::spending_limit(pay.payer));
+                list.push(&rows::order(pay.order));
+                list.push(&rows::customer(pay.payer));
+                list.push(&rows::customer(pay.merchant));
+                list.push(&rows::clearing(pay.to_shard, pay.money.currency));
+                list.push(&rows::spending_limit(pay.payer));
             }
             Self::RefundOrder(refund) => {
-                let currency = refund.money.currency;
-                add(rows::order(refund.order));
-                add(customer(refund.merchant));
-                add(customer(refund.payer));
-                add(account(AccountKey::Clearing(refund.to_shard, currency)));
-                add(account(AccountKey::Suspense(currency)));
+                list.push(&rows::order(refund.order));
+                list.push(&rows::customer(refund.merchant));
+                list.push(&rows::customer(refund.payer));
+                list.push(&rows::clearing(refund.to_shard, refund.money.currency));
+                list.push(&rows::account(AccountKey::Suspense(refund.money.currency)));
             }
             Self::SetPasswordHash(set) => {
-                add(customer(set.account));
-                add(rows::password_hash(set.account));
+                list.push(&rows::customer(set.account));
+                list.push(&rows::password_hash(set.account));
             }
-            Self::CheckPassword(attempt) => add_password_keys(&attempt.counter, &mut add),
-            Self::ClearPasswordChecks(counter) => add(rows::password_attempts(counter)),
-            Self::CreditShare(credit) => add_credit_share_keys(credit, &mut add),
+            Self::CheckPassword(attempt) => add_password_keys(&attempt.counter, list),
+            Self::ClearPasswordChecks(counter) => list.push(&rows::password_attempts(counter)),
+            Self::CreditShare(credit) => add_credit_share_keys(credit, list),
             Self::RefundPacket(refund) => {
-                add(account(AccountKey::Escrow(refund.packet)));
-                add(customer(refund.payer));
-                add(rows::spending_limit(refund.payer));
+                list.push(&rows::account(AccountKey::Escrow(refund.packet)));
+                list.push(&rows::customer(refund.payer));
+                list.push(&rows::spending_limit(refund.payer));
             }
             Self::AddPendingCredit(credit) => {
-                add(rows::pending_credit(&credit.key));
-                add(customer(credit.key.account));
+                list.push(&rows::pending_credit(&credit.key));
+                list.push(&rows::customer(credit.key.account));
             }
             Self::RemovePendingCredit(key) => {
-                add(rows::pending_credit(key));
-                add(customer(key.account));
+                list.push(&rows::pending_credit(key));
+                list.push(&rows::customer(key.account));
             }
             Self::RetrySuspenseItem(retry) => {
-                add(rows::suspense_item(retry.item));
-                add(rows::redirection(retry.item));
-                add(account(AccountKey::Suspense(retry.currency)));
-                add(account(AccountKey::Clearing(retry.to_shard, retry.currency)));
-                add(customer(retry.account));
+                list.push(&rows::suspense_item(retry.item));
+                list.push(&rows::redirection(retry.item));
+                list.push(&rows::account(AccountKey::Suspense(retry.currency)));
+                list.push(&rows::clearing(retry.to_shard, retry.currency));
+                list.push(&rows::customer(retry.account));
             }
         }
     }
@@ -248,6 +259,8 @@ impl Operation {
         if let Some(key) = self.idempotency_key() {
             visit(key);
         }
+
+        // These also read the results of other operations.
         match self {
             Self::PostHold(post) => visit(IdempotencyKey::Client(post.hold)),
             Self::VoidHold(void) => visit(IdempotencyKey::Client(void.hold)),
@@ -261,26 +274,25 @@ impl Operation {
     }
 }
 
-fn add_password_keys(counter: &PasswordCheck, add: &mut dyn FnMut(RowKey)) {
-    add(rows::password_attempts(counter));
-    add(rows::password_hash(counter.account));
-    counter.slot.map(rows::password_slot).into_iter().for_each(add);
+fn add_password_keys(counter: &PasswordCheck, list: &mut KeyList) {
+    list.push(&rows::password_attempts(counter));
+    list.push(&rows::password_hash(counter.account));
+    if let Some(slot) = counter.slot {
+        list.push(&rows::password_slot(slot));
+    }
 }
 
 /// Adds the keys that a `CreditShare` reads. The payee may be in this shard or in another one. The
 /// id of this shard is not available here, so the rows of both cases are declared.
-fn add_credit_share_keys(credit: &CreditShare, add: &mut dyn FnMut(RowKey)) {
+fn add_credit_share_keys(credit: &CreditShare, list: &mut KeyList) {
     let CreditShare { share, payer, account, to_shard, money } = *credit;
-    for key in [
-        AccountKey::Escrow(share.packet),
-        AccountKey::Customer(payer),
-        AccountKey::Customer(account),
-        AccountKey::Clearing(to_shard, money.currency),
-        AccountKey::Suspense(money.currency),
-    ] {
-        add(rows::account(key));
-    }
+    list.push(&rows::account(AccountKey::Escrow(share.packet)));
+    list.push(&rows::customer(payer));
+    list.push(&rows::customer(account));
+    list.push(&rows::clearing(to_shard, money.currency));
+    list.push(&rows::account(AccountKey::Suspense(money.currency)));
+
     // The pending credit is read only if the payee is in this shard. Then `to_shard` is this shard,
     // and so it is also the source of the credit.
-    add(rows::pending_credit(&PendingCreditKey { account, source: to_shard, share }));
+    list.push(&rows::pending_credit(&PendingCreditKey { account, source: to_shard, share }));
 }

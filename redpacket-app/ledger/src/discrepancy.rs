@@ -6,7 +6,7 @@ use crate::idempotency::IdempotencyKey;
 use crate::ids::{AccountId, JournalNumber, OrderId, ShareId, TransferId};
 use crate::money::{Currency, Fen};
 
-/// An invariant that does not hold.
+/// A violated invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Discrepancy {
     /// Journal numbers are missing.
@@ -44,8 +44,8 @@ pub enum Discrepancy {
     },
     /// A checksum over all accounts or orders does not match the journal and the open rows.
     ChecksumDiffers {
-        /// The values in the checksum, such as "held amounts".
-        what: &'static str,
+        /// The values in the checksum.
+        what: ChecksumKind,
     },
     /// An account with entries has no row.
     AccountMissing {
@@ -71,7 +71,7 @@ pub enum Discrepancy {
         /// Their sum.
         sum: i128,
     },
-    /// The balance of the suspense account, which holds money that could not be credited, is not
+    /// The balance of the suspense account, which has the money that could not be credited, is not
     /// the sum of its items.
     SuspenseDiffers {
         /// The currency.
@@ -91,7 +91,7 @@ pub enum Discrepancy {
     /// A stored count differs from what the audit counted.
     CountDiffers {
         /// What was counted.
-        what: &'static str,
+        what: CountKind,
         /// The stored number.
         stored: u64,
         /// The number that the audit counted.
@@ -130,6 +130,96 @@ pub enum Discrepancy {
         /// The order.
         order: OrderId,
     },
+}
+
+/// The values that a checksum of an audit covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChecksumKind {
+    /// The amounts that holds reserve in each account.
+    HeldAmounts,
+    /// The amounts that holds will bring to each account.
+    IncomingAmounts,
+    /// The number of holds of each account.
+    Holds,
+    /// The number of pending credits of each account.
+    PendingCredits,
+    /// The number of packets of each account.
+    Packets,
+    /// The number of statement lines that each account states.
+    StatementLengths,
+    /// The number of statement lines that are stored for each account.
+    Statements,
+    /// The payment of each order.
+    OrderPayments,
+    /// The refunds of each order.
+    OrderRefunds,
+    /// The balance of each escrow.
+    Escrows,
+}
+
+impl core::fmt::Display for ChecksumKind {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str(match self {
+            Self::HeldAmounts => "held amounts",
+            Self::IncomingAmounts => "incoming amounts",
+            Self::Holds => "numbers of holds",
+            Self::PendingCredits => "numbers of pending credits",
+            Self::Packets => "numbers of packets",
+            Self::StatementLengths => "statement lengths",
+            Self::Statements => "statements",
+            Self::OrderPayments => "payments of orders",
+            Self::OrderRefunds => "refunds of orders",
+            Self::Escrows => "escrows",
+        })
+    }
+}
+
+/// What an audit counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CountKind {
+    /// The accounts.
+    Accounts,
+    /// The packets that the state counts.
+    Packets,
+    /// The active holds.
+    Holds,
+    /// The pending credits.
+    PendingCredits,
+    /// The items of the suspense accounts.
+    SuspenseItems,
+    /// The orders.
+    Orders,
+    /// The deadlines, of which each hold has one.
+    Deadlines,
+    /// The paid packets, of which each has an escrow with money.
+    PaidPackets,
+    /// The transfers, of which each journal entry has one.
+    Transfers,
+    /// The payments to another shard.
+    PaymentsSent,
+    /// The payments from another shard.
+    PaymentsReceived,
+    /// The entries of the journal.
+    Journal,
+}
+
+impl core::fmt::Display for CountKind {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str(match self {
+            Self::Accounts => "accounts",
+            Self::Packets => "packets",
+            Self::Holds => "holds",
+            Self::PendingCredits => "pending credits",
+            Self::SuspenseItems => "suspense items",
+            Self::Orders => "orders",
+            Self::Deadlines => "deadlines",
+            Self::PaidPackets => "paid packets",
+            Self::Transfers => "transfers",
+            Self::PaymentsSent => "payments sent",
+            Self::PaymentsReceived => "payments received",
+            Self::Journal => "journal",
+        })
+    }
 }
 
 /// Formats ids in hexadecimal, as clients write them.

@@ -1,4 +1,4 @@
-//! The escrow of a red packet is the account that holds the packet's money. The payer fills it,
+//! The escrow of a red packet is the account that contains the packet's money. The payer fills it,
 //! each share (the part that one user claims) is paid from it, and the unclaimed rest is refunded.
 //!
 //! ```text
@@ -9,7 +9,7 @@
 //!
 //! The escrow is in the shard of the payer, so the payment is one journal entry and needs no lock.
 //! The `packets` state machine decides the amount of each share. The ledger only ensures that an
-//! escrow never pays more than it holds.
+//! escrow never pays more than its balance.
 //!
 //! After the payment, a queue message triggers the creation of the packet. That message only
 //! identifies the packet; the servers read the details from its [`PaidPacket`] in the ledger. So a
@@ -35,7 +35,9 @@ use crate::view::LedgerView;
 /// [`PaidPacket`] are in the escrow account.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct PaidPacketRow {
+    #[bilrost(1)]
     pub(crate) order: OrderId,
+    #[bilrost(2)]
     pub(crate) details: Bytes,
 }
 
@@ -59,6 +61,7 @@ pub struct PaidPacket {
 }
 
 impl Transaction<'_> {
+    /// Applies [`PayPacket`], which lists the refusals.
     pub(crate) fn pay_packet(&mut self, pay: &PayPacket) -> OperationResult {
         let PayPacket { order, packet, payer, money, ref details } = *pay;
         check_amount(money.amount)?;
@@ -69,8 +72,9 @@ impl Transaction<'_> {
         }
         debit.check_available(money.amount)?;
         let limit = self.spending_limit_after(payer, money.amount)?;
+
         if let Some(customer) = debit.customer_mut() {
-            customer.packets = customer.packets.saturating_add(1);
+            customer.packets.increase(1);
         }
         let limit_day = limit.map_or(0, |limit| limit.day);
         let body = AccountBody::Escrow { payer, limit_day };
@@ -78,10 +82,11 @@ impl Transaction<'_> {
         let key = IdempotencyKey::Order(order);
         let posting = Posting::new(key, AccountKey::Customer(payer), escrow, money);
         let number = self.book(&posting, debit, credit)?;
+
         if let Some(limit) = limit {
             self.put(rows::spending_limit(payer), limit.to_bytes());
         }
-        self.state.counts.packets = self.state.counts.packets.saturating_add(1);
+        self.state.counts.packets.increase(1);
         let row = PaidPacketRow { order, details: details.clone() };
         self.put(rows::paid_packet(packet), row.to_bytes());
         let record = LedgerRecord::PacketPaid { shard: self.context.shard, packet };
@@ -96,18 +101,22 @@ impl Transaction<'_> {
         if let Some(stored) = self.stored_result(&slot) {
             return stored.effect;
         }
-        let (effect, fingerprint) = (Effect::Cancelled, Fingerprint::default());
-        self.store_result(&slot, StoredResult { effect, fingerprint });
+
+        let effect = Effect::Cancelled;
+        self.store_result(&slot, StoredResult { effect, fingerprint: Fingerprint::default() });
         effect
     }
 
+    /// Applies [`CreditShare`], which lists the refusals.
     pub(crate) fn credit_share(&mut self, credit: &CreditShare) -> OperationResult {
         let CreditShare { share, payer, account, to_shard, money } = *credit;
         check_amount(money.amount)?;
         check_shard(to_shard)?;
         let escrow = self.escrow(share.packet, payer, money.currency)?;
         let empties_escrow = escrow.balance == money.amount;
-        let (key, payment_id) = (IdempotencyKey::Credit(share), PaymentId::Share(share));
+
+        let key = IdempotencyKey::Credit(share);
+        let payment_id = PaymentId::Share(share);
         let from = AccountKey::Escrow(share.packet);
         let effect = if to_shard == self.context.shard {
             let posting = Posting::new(key, from, AccountKey::Customer(account), money);
@@ -126,23 +135,27 @@ impl Transaction<'_> {
             };
             Effect::Sent(self.send_payment(&payment, escrow)?)
         };
+
         if empties_escrow {
             self.delete_paid_packet(share.packet, payer);
         }
         Ok(effect)
     }
 
+    /// Applies [`RefundPacket`], which lists the refusals.
     pub(crate) fn refund_packet(&mut self, refund: &RefundPacket) -> OperationResult {
         let RefundPacket { packet, payer, money, is_undone } = *refund;
         check_amount(money.amount)?;
         let escrow = self.escrow(packet, payer, money.currency)?;
         let empties_escrow = escrow.balance == money.amount;
-        // An account cannot be closed while its packets hold money, so the payer can be credited.
+
+        // An account cannot be closed while its packets have money, so the payer can be credited.
         let payee = AccountKey::Customer(payer);
         let credit = self.account(payee).ok_or(Refusal::CreditUnknown)?;
         let key = IdempotencyKey::Refund(packet);
         let posting = Posting::new(key, AccountKey::Escrow(packet), payee, money);
         let number = self.book(&posting, escrow, credit)?;
+
         if is_undone && let AccountBody::Escrow { limit_day, .. } = escrow.body {
             self.undo_spending(payer, money.amount, limit_day);
         }
@@ -171,6 +184,7 @@ impl Transaction<'_> {
         }
     }
 
+    /// Deletes the row of a packet whose escrow is empty. The escrow account stays.
     pub(crate) fn delete_paid_packet(&mut self, packet: PacketId, payer: AccountId) {
         self.delete(rows::paid_packet(packet));
         self.update_customer(payer, |customer| {
@@ -183,8 +197,10 @@ impl Transaction<'_> {
 impl LedgerView<'_> {
     /// A paid packet with money in escrow.
     pub fn paid_packet(&self, packet: PacketId) -> Result<Option<PaidPacket>, LoadError> {
-        let row = self.get::<PaidPacketRow>(rows::paid_packet(packet))?;
-        row.map_or(Ok(None), |row| self.with_escrow(packet, row))
+        let Some(row) = self.get::<PaidPacketRow>(rows::paid_packet(packet))? else {
+            return Ok(None);
+        };
+        self.with_escrow(packet, row)
     }
 
     /// Scans up to `limit` packets after the cursor `after`, and returns those paid no later than
@@ -200,15 +216,24 @@ impl LedgerView<'_> {
             Some(packet) => [rows::paid_packet(packet).as_slice(), &[0]].concat(),
             None => vec![rows::PAID_PACKET],
         };
+
         let mut page = Vec::new();
         rows::scan(self.rows, &from, &prefix_end(&[rows::PAID_PACKET]), &mut |packet, row| {
             page.push((packet, row));
             Ok(page.len() < limit)
         })?;
-        let next_cursor = page.last().map(|(packet, _)| *packet).filter(|_| page.len() >= limit);
+        let next_cursor = match page.last() {
+            Some((last, _)) if page.len() >= limit => Some(*last),
+            _ => None,
+        };
+
         let mut packets = Vec::new();
         for (packet, row) in page {
-            packets.extend(self.with_escrow(packet, row)?.filter(|packet| packet.paid <= until));
+            if let Some(packet) = self.with_escrow(packet, row)?
+                && packet.paid <= until
+            {
+                packets.push(packet);
+            }
         }
         Ok((packets, next_cursor))
     }
@@ -221,7 +246,13 @@ impl LedgerView<'_> {
     ) -> Result<Option<PaidPacket>, LoadError> {
         let Some(escrow) = self.account(AccountKey::Escrow(packet))? else { return Ok(None) };
         let AccountBody::Escrow { payer, .. } = escrow.body else { return Ok(None) };
-        let (left, paid) = (escrow.balance, escrow.opened);
-        Ok(Some(PaidPacket { packet, order, payer, left, paid, details }))
+        Ok(Some(PaidPacket {
+            packet,
+            order,
+            payer,
+            left: escrow.balance,
+            paid: escrow.opened,
+            details,
+        }))
     }
 }

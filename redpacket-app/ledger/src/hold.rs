@@ -30,19 +30,25 @@ use crate::transfer::check_code;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct ActiveHold {
     /// The account that will pay.
+    #[bilrost(1)]
     pub debit: AccountId,
     /// The account that will be paid.
+    #[bilrost(2)]
     pub credit: AccountId,
     /// The shard of the credit account, or `None` if that account is in this shard.
+    #[bilrost(3)]
     pub to_shard: Option<ShardId>,
     /// The reserved amount.
+    #[bilrost(4)]
     pub money: Money,
     /// Machine time at which the hold expires.
+    #[bilrost(5)]
     pub deadline: TimestampMs,
     /// The caller's code for the kind of transfer.
+    #[bilrost(6)]
     pub code: u16,
     /// The caller's reference.
-    #[bilrost(encoding(tercet_machine::Wide))]
+    #[bilrost(tag(7), encoding(tercet_machine::Wide))]
     pub memo: u128,
 }
 
@@ -64,13 +70,16 @@ impl ActiveHold {
 /// each expired hold, and the leader copies them from here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct HoldAccounts {
+    #[bilrost(1)]
     pub(crate) debit: AccountId,
+    #[bilrost(2)]
     pub(crate) credit: AccountKey,
 }
 
 impl Tagged for HoldAccounts {}
 
 impl Transaction<'_> {
+    /// Applies [`Hold`], which lists the refusals.
     pub(crate) fn hold(&mut self, hold: &Hold) -> OperationResult {
         let Hold { id, debit, credit, to_shard, money, hold_ms, code, memo } = *hold;
         check_amount(money.amount)?;
@@ -81,45 +90,54 @@ impl Transaction<'_> {
         if debit == credit {
             return Err(Refusal::SameAccount);
         }
+
         let deadline = self.context.now.plus(hold_ms);
-        let to_shard = Some(to_shard).filter(|shard| *shard != self.context.shard);
+        let to_shard = if to_shard == self.context.shard { None } else { Some(to_shard) };
         let active = ActiveHold { debit, credit, to_shard, money, deadline, code, memo };
         let credit_key = active.credit_key();
-        let (payer, payee) =
-            self.transfer_slots(AccountKey::Customer(debit), credit_key, money.currency)?;
-        self.account_at(payer).check_available(money.amount)?;
-        self.account_at(payee).check_max_balance(money.amount)?;
+        let slots = self.transfer_slots(AccountKey::Customer(debit), credit_key, money.currency)?;
+        self.account_at(slots.debit).check_available(money.amount)?;
+        self.account_at(slots.credit).check_max_balance(money.amount)?;
         check_code(code)?;
+
         self.update_customer(debit, |customer| {
-            customer.held = Fen(customer.held.0.saturating_add(money.amount.0));
-            customer.holds = customer.holds.saturating_add(1);
+            customer.held = customer.held.plus(money.amount);
+            customer.holds.increase(1);
         });
         if to_shard.is_none() {
             self.update_customer(credit, |customer| {
+                // Unlike `held`, this sum over many payers is not bounded by one balance.
                 customer.incoming = Fen(customer.incoming.0.saturating_add(money.amount.0));
-                customer.holds = customer.holds.saturating_add(1);
+                customer.holds.increase(1);
             });
         }
         self.state.add_held(money.currency, i128::from(money.amount.0));
-        self.state.counts.holds = self.state.counts.holds.saturating_add(1);
+        self.state.counts.holds.increase(1);
+
         self.put(rows::hold(id), active.to_bytes());
         let accounts = HoldAccounts { debit, credit: credit_key };
         self.put(rows::deadline(deadline, id), accounts.to_bytes());
         Ok(Effect::Held)
     }
 
+    /// Applies [`PostHold`], which lists the refusals.
     pub(crate) fn post_hold(&mut self, post: &PostHold) -> OperationResult {
-        post.amount.map_or(Ok(()), check_amount)?;
+        if let Some(amount) = post.amount {
+            check_amount(amount)?;
+        }
         let active = self.active_hold(post.hold, post.debit, post.credit)?;
         let amount = post.amount.unwrap_or(active.money.amount);
         if amount > active.money.amount {
             return Err(Refusal::AmountExceedsHold);
         }
-        let (debit, credit) = (AccountKey::Customer(active.debit), active.credit_key());
+
+        let debit = AccountKey::Customer(active.debit);
+        let credit = active.credit_key();
         // Accounts with holds cannot be closed. Freezing the payer does not block existing holds.
         let mut payer = self.account(debit).ok_or(Refusal::DebitUnknown)?;
         let mut payee = self.account(credit).ok_or(Refusal::CreditUnknown)?;
-        release_reservation(&active, &mut payer, &mut payee);
+        free_reserved_money(&active, &mut payer, &mut payee);
+
         let money = Money { amount, ..active.money };
         let posting = Posting::new(IdempotencyKey::Client(post.id), debit, credit, money);
         let posting = Posting { code: active.code, memo: post.hold.0, ..posting };
@@ -138,6 +156,7 @@ impl Transaction<'_> {
             let number = self.book(&posting, payer, payee)?;
             (number, Effect::Booked(number))
         };
+
         self.delete_hold(post.hold, &active);
         let slot = self.result_slot(IdempotencyKey::Client(post.hold));
         if let Some(stored) = self.stored_result(&slot) {
@@ -147,6 +166,7 @@ impl Transaction<'_> {
         Ok(effect)
     }
 
+    /// Applies [`VoidHold`], which lists the refusals.
     pub(crate) fn void_hold(&mut self, void: &VoidHold) -> OperationResult {
         let active = self.active_hold(void.hold, void.debit, void.credit)?;
         self.end_hold(void.hold, &active);
@@ -162,7 +182,7 @@ impl Transaction<'_> {
             let has_same_accounts = active.debit == *debit && active.credit_key() == *credit;
             if has_same_accounts && active.deadline <= self.context.now {
                 self.end_hold(*hold, &active);
-                ended_count = ended_count.saturating_add(1);
+                ended_count.increase(1);
             }
         }
         ended_count
@@ -182,9 +202,12 @@ impl Transaction<'_> {
         if !matches!(stored_effect, Some(Effect::Held | Effect::Posted(_))) {
             return Err(Refusal::HoldUnknown);
         }
-        let active: Option<ActiveHold> = self.get(rows::hold(hold));
-        let active = active.filter(|active| self.context.now < active.deadline);
-        let active = active.ok_or(Refusal::HoldEnded)?;
+
+        // A hold that is past its deadline has ended, even if no tick has deleted it yet.
+        let active: ActiveHold = self.get(rows::hold(hold)).ok_or(Refusal::HoldEnded)?;
+        if self.context.now >= active.deadline {
+            return Err(Refusal::HoldEnded);
+        }
         if active.debit != debit || active.credit_key() != credit {
             return Err(Refusal::HoldDiffers);
         }
@@ -193,14 +216,16 @@ impl Transaction<'_> {
 
     /// Ends a hold without a payment, so that its money is available again.
     fn end_hold(&mut self, hold: TransferId, active: &ActiveHold) {
-        let (debit, credit) = (AccountKey::Customer(active.debit), active.credit_key());
+        let debit = AccountKey::Customer(active.debit);
+        let credit = active.credit_key();
         if let (Some(mut payer), Some(mut payee)) = (self.account(debit), self.account(credit)) {
-            release_reservation(active, &mut payer, &mut payee);
+            free_reserved_money(active, &mut payer, &mut payee);
             self.put_account(debit, payer);
             if active.to_shard.is_none() {
                 self.put_account(credit, payee);
             }
         }
+
         self.delete_hold(hold, active);
     }
 
@@ -215,9 +240,10 @@ impl Transaction<'_> {
 
 /// Subtracts a hold from the payer's `held`, the payee's `incoming`, and both counts of holds. A
 /// payee that is a clearing account is not changed.
-fn release_reservation(active: &ActiveHold, payer: &mut Account, payee: &mut Account) {
+fn free_reserved_money(active: &ActiveHold, payer: &mut Account, payee: &mut Account) {
     if let Some(customer) = payer.customer_mut() {
-        customer.held = Fen(customer.held.0.saturating_sub(active.money.amount.0));
+        customer.held = customer.held.minus(active.money.amount);
+        debug_assert!(customer.held >= Fen::ZERO, "more money is freed than was reserved");
         customer.holds.decrease(1);
     }
     if let Some(customer) = payee.customer_mut() {

@@ -5,7 +5,7 @@
 //! the key of a share's credit, for example.
 
 use sha2::{Digest, Sha256};
-use tercet_machine::{DecodeError, Layout, Reader, ShardId, Writer};
+use tercet_machine::{Count as _, DecodeError, Layout, Reader, ShardId, Writer};
 
 use crate::ids::{OrderId, PacketId, ShareId, TransferId};
 use crate::reply::Effect;
@@ -51,8 +51,8 @@ impl IdempotencyKey {
     }
 
     /// The first byte of an encoded key. Tags start at 1, and kinds at 0.
-    const fn tag(self) -> u8 {
-        self.kind().saturating_add(1)
+    fn tag(self) -> u8 {
+        self.kind().plus(1)
     }
 
     /// Appends the same bytes as [`Layout::encode`], without an allocation.
@@ -93,6 +93,7 @@ impl IdempotencyKey {
         if let Self::Client(TransferId(id)) = self {
             return out.u128(id);
         }
+
         let mut key = RowKey::new();
         self.append_id_to(&mut key);
         out.raw(key.as_slice());
@@ -137,9 +138,7 @@ tercet_machine::newtype!(Fingerprint([u8; 16]));
 impl Fingerprint {
     pub(crate) fn of(bytes: &[u8]) -> Self {
         let digest: [u8; 32] = Sha256::digest(bytes).into();
-        let mut half = [0; 16];
-        half.iter_mut().zip(digest).for_each(|(byte, from)| *byte = from);
-        Self(half)
+        Self(digest.first_chunk().copied().unwrap_or_default())
     }
 }
 

@@ -32,8 +32,10 @@ impl Varint for JournalNumber {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, bilrost::Message)]
 pub struct ShareId {
     /// The packet.
+    #[bilrost(1)]
     pub packet: PacketId,
     /// The number of the share within the packet.
+    #[bilrost(2)]
     pub share: u32,
 }
 
@@ -43,10 +45,13 @@ tercet_machine::layout!(struct ShareId { packet, share });
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Message)]
 pub struct PendingCreditKey {
     /// The account that will be credited. It is in this shard.
+    #[bilrost(1)]
     pub account: AccountId,
     /// The shard of the packet's payer, which may be this shard.
+    #[bilrost(2)]
     pub source: ShardId,
     /// The share.
+    #[bilrost(3)]
     pub share: ShareId,
 }
 

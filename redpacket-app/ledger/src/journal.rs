@@ -20,7 +20,7 @@
 use bytes::Bytes;
 use redpacket_types::varint;
 use sha2::{Digest, Sha256};
-use tercet_machine::{DecodeError, Layout, LogIndex, Reader, TimestampMs, Writer};
+use tercet_machine::{Count as _, DecodeError, Layout, LogIndex, Reader, TimestampMs, Writer};
 
 use crate::account::AccountKey;
 use crate::idempotency::IdempotencyKey;
@@ -112,14 +112,14 @@ impl JournalEntry {
     }
 
     fn encode(&self, out: &mut Writer) {
-        let bit = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
         let flags = (self.key.kind() & KEY_KIND_MASK)
-            | bit(matches!(self.debit, AccountKey::Customer(_)), DEBIT_IS_CUSTOMER)
-            | bit(matches!(self.credit, AccountKey::Customer(_)), CREDIT_IS_CUSTOMER)
-            | bit(self.code != 0, HAS_CODE)
-            | bit(self.memo != 0, HAS_MEMO)
-            | bit(self.serial != 0, HAS_SERIAL);
+            | flag_if(matches!(self.debit, AccountKey::Customer(_)), DEBIT_IS_CUSTOMER)
+            | flag_if(matches!(self.credit, AccountKey::Customer(_)), CREDIT_IS_CUSTOMER)
+            | flag_if(self.code != 0, HAS_CODE)
+            | flag_if(self.memo != 0, HAS_MEMO)
+            | flag_if(self.serial != 0, HAS_SERIAL);
         out.u8(flags);
+
         self.key.encode_id(out);
         for account in [self.debit, self.credit] {
             match account {
@@ -128,6 +128,7 @@ impl JournalEntry {
             }
         }
         self.money.encode(out);
+
         if self.code != 0 {
             out.u16(self.code);
         }
@@ -137,30 +138,41 @@ impl JournalEntry {
         if self.serial != 0 {
             varint::encode(&self.serial, out);
         }
+
         self.debit_balance.encode(out);
         self.credit_balance.encode(out);
     }
 
     fn decode(at: TimestampMs, input: &mut Reader) -> Result<Self, DecodeError> {
         let flags = input.u8()?;
-        let has = |bit: u8| flags & bit != 0;
         let key = IdempotencyKey::decode_id(flags & KEY_KIND_MASK, input)?;
-        let account = |is_customer: bool, input: &mut Reader| match is_customer {
-            true => AccountId::decode(input).map(AccountKey::Customer),
-            false => AccountKey::decode(input),
-        };
+
+        // The fields are read in the order in which they stand here.
         Ok(Self {
             key,
-            debit: account(has(DEBIT_IS_CUSTOMER), input)?,
-            credit: account(has(CREDIT_IS_CUSTOMER), input)?,
+            debit: decode_account(flags & DEBIT_IS_CUSTOMER != 0, input)?,
+            credit: decode_account(flags & CREDIT_IS_CUSTOMER != 0, input)?,
             money: Money::decode(input)?,
-            code: if has(HAS_CODE) { input.u16()? } else { 0 },
-            memo: if has(HAS_MEMO) { input.u128()? } else { 0 },
-            serial: if has(HAS_SERIAL) { varint::decode(input)? } else { 0 },
+            code: if flags & HAS_CODE != 0 { input.u16()? } else { 0 },
+            memo: if flags & HAS_MEMO != 0 { input.u128()? } else { 0 },
+            serial: if flags & HAS_SERIAL != 0 { varint::decode(input)? } else { 0 },
             at,
             debit_balance: Fen::decode(input)?,
             credit_balance: Fen::decode(input)?,
         })
+    }
+}
+
+const fn flag_if(is_set: bool, flag: u8) -> u8 {
+    if is_set { flag } else { 0 }
+}
+
+/// Reads an account of an entry. A customer is stored without the tag of its key, because a flag has that.
+fn decode_account(is_customer: bool, input: &mut Reader) -> Result<AccountKey, DecodeError> {
+    if is_customer {
+        AccountId::decode(input).map(AccountKey::Customer)
+    } else {
+        AccountKey::decode(input)
     }
 }
 
@@ -194,14 +206,17 @@ impl HashedPage {
         self.hash == ChainHash::after(previous, first, &[&self.body])
     }
 
-    /// The entries in order.
+    /// The entries in order. Errors: the body is damaged.
     pub fn entries(&self) -> Result<Vec<JournalEntry>, DecodeError> {
         let mut input = Reader::new(self.body.clone());
-        let (at, count) = (varint::decode(&mut input)?, input.u8()?);
+        let at = varint::decode(&mut input)?;
+        let count = input.u8()?;
+
         let entries = (0..count)
             .map(|_| JournalEntry::decode(at, &mut input))
             .collect::<Result<Vec<_>, _>>()?;
-        input.end().map(|()| entries)
+        input.end()?;
+        Ok(entries)
     }
 
     /// The body of a page with `entries`, all booked at `at`.
@@ -210,7 +225,9 @@ impl HashedPage {
         let mut out = Writer::default();
         varint::encode(&at, &mut out);
         out.u8(u8::try_from(entries.len()).unwrap_or(u8::MAX));
-        entries.iter().for_each(|entry| entry.encode(&mut out));
+        for entry in entries {
+            entry.encode(&mut out);
+        }
         out.finish()
     }
 
@@ -225,7 +242,9 @@ impl HashedPage {
 fn encode_page(hash: ChainHash, body: &[&[u8]], out: &mut Writer) {
     out.u8(VERSION);
     hash.encode(out);
-    body.iter().for_each(|part| out.raw(part));
+    for part in body {
+        out.raw(part);
+    }
 }
 
 impl Layout for HashedPage {
@@ -260,7 +279,7 @@ impl OpenPage {
     /// Adds an entry, and returns whether the page is full.
     pub(crate) fn push(&mut self, entry: &JournalEntry) -> bool {
         entry.encode(&mut self.entries);
-        self.count = self.count.saturating_add(1);
+        self.count.increase(1);
         self.count >= MAX_JOURNAL_PAGE_ENTRIES
     }
 
@@ -273,8 +292,9 @@ impl OpenPage {
             self.entries.as_slice(),
         ];
         let hash = ChainHash::after(previous, self.first, &body);
-        let bytes = self.entries.written().saturating_add(time_length);
-        let mut row = Writer::with_capacity(bytes.saturating_add(HEADER_BYTES));
+
+        let bytes = HEADER_BYTES.plus(time_length).plus(self.entries.written());
+        let mut row = Writer::with_capacity(bytes);
         encode_page(hash, &body, &mut row);
         PageRow { first: self.first, hash, value: row.finish() }
     }

@@ -8,6 +8,7 @@ use crate::ids::JournalNumber;
 use crate::journal::{HashedPage, JournalEntry, JournalPage};
 use crate::rows;
 
+/// Every read fails if the store fails or a page is damaged.
 pub(crate) struct JournalReader<'a> {
     rows: &'a dyn RowSource,
     /// The number of the first entry of the cached page, and the page's entries.
@@ -16,7 +17,7 @@ pub(crate) struct JournalReader<'a> {
 
 /// The position of an entry in the page that begins with `first`.
 fn position(first: JournalNumber, number: JournalNumber) -> Option<usize> {
-    number.0.checked_sub(first.0).and_then(|position| usize::try_from(position).ok())
+    usize::try_from(number.0.checked_sub(first.0)?).ok()
 }
 
 impl<'a> JournalReader<'a> {
@@ -30,16 +31,14 @@ impl<'a> JournalReader<'a> {
         &self,
         number: JournalNumber,
     ) -> Result<Option<(JournalNumber, HashedPage)>, LoadError> {
-        let (from, to) = (rows::journal(JournalNumber(0)), rows::journal(number.next()));
+        let from = rows::journal(JournalNumber(0));
+        let to = rows::journal(number.next());
+
         let mut page = None;
-        let mut visit = |key: &[u8], value: &[u8]| {
-            page = Some(
-                rows::decode_key(key)
-                    .and_then(|first| Ok((first, rows::decode_value(key, value)?))),
-            );
+        self.rows.scan_back(from.as_slice(), to.as_slice(), &mut |key, value| {
+            page = Some(decode_page(key, value));
             false
-        };
-        self.rows.scan_back(from.as_slice(), to.as_slice(), &mut visit)?;
+        })?;
         page.transpose()
     }
 
@@ -48,11 +47,13 @@ impl<'a> JournalReader<'a> {
         &mut self,
         number: JournalNumber,
     ) -> Result<Option<JournalEntry>, LoadError> {
-        let cached =
-            self.page.as_ref().and_then(|(first, entries)| entries.get(position(*first, number)?));
-        if let Some(entry) = cached {
+        if let Some((first, entries)) = &self.page
+            && let Some(position) = position(*first, number)
+            && let Some(entry) = entries.get(position)
+        {
             return Ok(Some(*entry));
         }
+
         let Some((first, page)) = self.page_at(number)? else { return Ok(None) };
         let entries = entries_of(first, &page)?;
         let entry = position(first, number).and_then(|position| entries.get(position)).copied();
@@ -66,12 +67,15 @@ impl<'a> JournalReader<'a> {
         from: JournalNumber,
         limit: usize,
     ) -> Result<JournalPage, LoadError> {
+        // `from` may be in the middle of a page.
         let start = self.page_at(from)?.map_or(from, |(first, _)| first);
         let mut range = JournalPage::default();
         if limit == 0 {
             return Ok(range);
         }
-        let (start, end) = (rows::journal(start), prefix_end(&[rows::JOURNAL]));
+
+        let start = rows::journal(start);
+        let end = prefix_end(&[rows::JOURNAL]);
         rows::scan(self.rows, start.as_slice(), &end, &mut |first, page: HashedPage| {
             let entries = entries_of(first, &page)?;
             let mut last_of_page = None;
@@ -81,10 +85,14 @@ impl<'a> JournalReader<'a> {
                 }
                 last_of_page = Some(number);
             }
-            let includes_page_end = range.entries.last().map(|(number, _)| *number) == last_of_page;
-            range
-                .hashes
-                .extend(last_of_page.filter(|_| includes_page_end).map(|last| (last, page.hash)));
+
+            // The hash covers the whole page, so it is returned only with the page's last entry.
+            let last_of_range = range.entries.last().map(|(number, _)| *number);
+            if let Some(last) = last_of_page
+                && last_of_range == Some(last)
+            {
+                range.hashes.push((last, page.hash));
+            }
             Ok(range.entries.len() < limit)
         })?;
         Ok(range)
@@ -100,13 +108,16 @@ impl<'a> JournalReader<'a> {
         last: JournalNumber,
     ) -> Result<JournalNumber, LoadError> {
         // Invariant: entries before `low` are earlier than `at`; entries from `high` on are not.
-        let (mut low, mut high) = (1_u64, last.next().0);
+        let mut low = 1_u64;
+        let mut high = last.next().0;
         while low < high {
             let middle = low.midpoint(high);
             let Some((first, page)) = self.page_at(JournalNumber(middle))? else { break };
             let header = page.header();
             let (time, count) =
                 header.map_err(|error| LoadError::row(rows::journal(first).as_slice(), error))?;
+
+            // All entries of a page have the same time, so the whole page is on one side.
             if time < at {
                 low = first.0.saturating_add(u64::from(count)).max(middle.saturating_add(1));
             } else {
@@ -115,6 +126,11 @@ impl<'a> JournalReader<'a> {
         }
         Ok(JournalNumber(low))
     }
+}
+
+/// Decodes the row of a page, and returns it with the number of its first entry.
+fn decode_page(key: &[u8], value: &[u8]) -> Result<(JournalNumber, HashedPage), LoadError> {
+    Ok((rows::decode_key(key)?, rows::decode_value(key, value)?))
 }
 
 /// The entries of the page that begins with `first`.

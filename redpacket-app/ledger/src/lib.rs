@@ -77,7 +77,7 @@ pub use account::{Account, AccountBody, AccountKey, AccountStatus, Customer, Cus
 pub use audit::{AuditCheckpoint, ShardAudit};
 pub use command::{Command, DueHold};
 pub use cross_shard::{LedgerRecord, ORDER_EVENTS, PaymentId};
-pub use discrepancy::Discrepancy;
+pub use discrepancy::{ChecksumKind, CountKind, Discrepancy};
 pub use escrow::PaidPacket;
 pub use hold::ActiveHold;
 pub use idempotency::{Fingerprint, IdempotencyKey, StoredResult};

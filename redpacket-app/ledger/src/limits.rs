@@ -27,7 +27,7 @@ pub const MAX_ORDER_SUBJECT_BYTES: usize = 127;
 pub const MAX_MERCHANT_NAME_BYTES: usize = 128;
 /// Maximum bytes of a merchant's return address.
 pub const MAX_RETURN_URL_BYTES: usize = 512;
-/// Size of the address of a merchant's webhooks.
+/// Maximum bytes of the address of a merchant's webhooks.
 pub const MAX_WEBHOOK_URL_BYTES: usize = 512;
 /// Maximum number of orders in one `ExpireOrders` command.
 pub const MAX_EXPIRED_ORDERS: usize = 256;
@@ -45,7 +45,7 @@ pub const MAX_CODE: u16 = 0xfeff;
 pub const MAX_PENDING_CREDITS_PER_ACCOUNT: u32 = 16_384;
 /// Maximum number of currencies in one shard.
 pub const MAX_CURRENCIES: usize = 16;
-/// Maximum number of expired holds that one `Tick` command releases.
+/// Maximum number of expired holds that one `Tick` command ends.
 pub const MAX_TICK_HOLDS: usize = 1024;
 /// Maximum number of items in one `Repair` command.
 pub const MAX_REPAIRS: usize = 256;

@@ -45,8 +45,10 @@ impl Currency {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Money {
     /// The amount.
+    #[bilrost(1)]
     pub amount: Fen,
     /// The currency.
+    #[bilrost(2)]
     pub currency: Currency,
 }
 

@@ -182,12 +182,15 @@ impl Operation {
 pub struct BatchItem {
     /// Whether this item is linked to the next one. Linked items form a chain, which is applied as
     /// a whole or not at all. A chain ends at its first item that is not linked.
+    #[bilrost(1)]
     pub is_linked: bool,
     /// Set if the server is prepared to book the payer's pending credits and then try again. If the
     /// payer lacks funds but has pending credits, the refusal is then `InsufficientUntilCredited`
     /// instead of `InsufficientFunds`. No client receives that refusal, so it is not stored.
+    #[bilrost(2)]
     pub is_first_attempt: bool,
     /// The operation.
+    #[bilrost(3)]
     pub operation: Operation,
 }
 
@@ -205,10 +208,13 @@ impl BatchItem {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct OpenAccount {
     /// The account.
+    #[bilrost(1)]
     pub account: AccountId,
     /// User or merchant.
+    #[bilrost(2)]
     pub kind: CustomerKind,
     /// The only currency of the account.
+    #[bilrost(3)]
     pub currency: Currency,
 }
 
@@ -219,12 +225,15 @@ pub struct OpenAccount {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct RestrictAccount {
     /// The account.
+    #[bilrost(1)]
     pub account: AccountId,
     /// The limit for the sum of the balance and incoming holds. If it is 0, only `MAX_BALANCE_FEN`
     /// applies. A share of a packet that would exceed it goes to the suspense account. Refunds and
     /// reversals are always accepted.
+    #[bilrost(2)]
     pub max_balance: Option<Fen>,
     /// Whether the account can only be credited.
+    #[bilrost(3)]
     pub is_frozen: Option<bool>,
 }
 
@@ -235,12 +244,16 @@ pub struct RestrictAccount {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct SetSpendingLimit {
     /// The account.
+    #[bilrost(1)]
     pub account: AccountId,
     /// The maximum amount of one payment, or 0 for no limit.
+    #[bilrost(2)]
     pub max_payment: Option<Fen>,
     /// The maximum sum of the payments of a day, or 0 for no limit.
+    #[bilrost(3)]
     pub max_day: Option<Fen>,
     /// If true, existing limits are kept. Used to set the default limits of a new account.
+    #[bilrost(4)]
     pub is_initial: bool,
 }
 
@@ -254,11 +267,14 @@ pub struct SetSpendingLimit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PasswordAttempt {
     /// The counter of wrong attempts.
+    #[bilrost(1)]
     pub counter: PasswordCheck,
     /// For a payment password: the fingerprint of the hash that the server has read, or all zeros
     /// if it found none. If the account has another hash, the attempt does not count.
+    #[bilrost(2)]
     pub compared_with: Option<Fingerprint>,
     /// The server's verdict.
+    #[bilrost(3)]
     pub is_correct: bool,
 }
 
@@ -266,15 +282,17 @@ pub struct PasswordAttempt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PasswordCheck {
     /// The account.
+    #[bilrost(1)]
     pub account: AccountId,
     /// What the password is for. Each scope has its own counter, so guesses in one scope do not
     /// lock the others.
-    #[bilrost(encoding(tercet_machine::Wide))]
+    #[bilrost(tag(2), encoding(tercet_machine::Wide))]
     pub scope: u128,
     /// Set for an unknown username. Counters for such names share a fixed number of slots, so they
     /// cannot fill the store. If this attempt creates a counter, it replaces the counter in this
     /// slot. With `None`, the new counter takes no slot and is never evicted. `ClearPasswordChecks`
     /// ignores this field.
+    #[bilrost(3)]
     pub slot: Option<u32>,
 }
 
@@ -284,11 +302,14 @@ pub struct PasswordCheck {
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct SetPasswordHash {
     /// The account.
+    #[bilrost(1)]
     pub account: AccountId,
     /// The fingerprint of the hash that is replaced, or all zeros if the account has no password
     /// yet.
+    #[bilrost(2)]
     pub previous: Fingerprint,
     /// The new hash.
+    #[bilrost(3)]
     pub hash: Bytes,
 }
 
@@ -301,13 +322,16 @@ pub struct SetPasswordHash {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct ExternalTransfer {
     /// Idempotency key.
+    #[bilrost(1)]
     pub id: TransferId,
     /// The customer's account.
+    #[bilrost(2)]
     pub account: AccountId,
     /// The amount.
+    #[bilrost(3)]
     pub money: Money,
     /// The caller's reference.
-    #[bilrost(encoding(tercet_machine::Wide))]
+    #[bilrost(tag(4), encoding(tercet_machine::Wide))]
     pub memo: u128,
 }
 
@@ -319,17 +343,22 @@ pub struct ExternalTransfer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Transfer {
     /// Idempotency key.
+    #[bilrost(1)]
     pub id: TransferId,
     /// The account that pays.
+    #[bilrost(2)]
     pub debit: AccountId,
     /// The account that is paid.
+    #[bilrost(3)]
     pub credit: AccountId,
     /// The amount.
+    #[bilrost(4)]
     pub money: Money,
     /// The caller's code for the kind of transfer.
+    #[bilrost(5)]
     pub code: u16,
     /// The caller's reference.
-    #[bilrost(encoding(tercet_machine::Wide))]
+    #[bilrost(tag(6), encoding(tercet_machine::Wide))]
     pub memo: u128,
 }
 
@@ -342,8 +371,10 @@ pub struct Transfer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct CrossShardTransfer {
     /// The transfer. Only its debit account is in this shard.
+    #[bilrost(1)]
     pub transfer: Transfer,
     /// The shard of the credit account. It must differ from this shard.
+    #[bilrost(2)]
     pub to_shard: ShardId,
 }
 
@@ -359,21 +390,28 @@ pub struct CrossShardTransfer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Hold {
     /// Idempotency key and id of the hold.
+    #[bilrost(1)]
     pub id: TransferId,
     /// The account that will pay.
+    #[bilrost(2)]
     pub debit: AccountId,
     /// The account that will be paid.
+    #[bilrost(3)]
     pub credit: AccountId,
     /// The shard of the credit account: this one, or another.
+    #[bilrost(4)]
     pub to_shard: ShardId,
     /// The maximum that can be posted.
+    #[bilrost(5)]
     pub money: Money,
     /// Duration in milliseconds of machine time.
+    #[bilrost(6)]
     pub hold_ms: u64,
     /// The caller's code for the kind of transfer.
+    #[bilrost(7)]
     pub code: u16,
     /// The caller's reference.
-    #[bilrost(encoding(tercet_machine::Wide))]
+    #[bilrost(tag(8), encoding(tercet_machine::Wide))]
     pub memo: u128,
 }
 
@@ -385,14 +423,19 @@ pub struct Hold {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PostHold {
     /// Idempotency key.
+    #[bilrost(1)]
     pub id: TransferId,
     /// The hold.
+    #[bilrost(2)]
     pub hold: TransferId,
     /// Its debit account.
+    #[bilrost(3)]
     pub debit: AccountId,
     /// The account that is credited: [`crate::ActiveHold::credit_key`].
+    #[bilrost(4)]
     pub credit: AccountKey,
     /// The amount to pay, or `None` to pay everything that is reserved.
+    #[bilrost(5)]
     pub amount: Option<Fen>,
 }
 
@@ -402,12 +445,16 @@ pub struct PostHold {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct VoidHold {
     /// Idempotency key.
+    #[bilrost(1)]
     pub id: TransferId,
     /// The hold.
+    #[bilrost(2)]
     pub hold: TransferId,
     /// Its debit account.
+    #[bilrost(3)]
     pub debit: AccountId,
     /// The account that would be credited: [`crate::ActiveHold::credit_key`].
+    #[bilrost(4)]
     pub credit: AccountKey,
 }
 
@@ -419,14 +466,19 @@ pub struct VoidHold {
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PayPacket {
     /// Idempotency key.
+    #[bilrost(1)]
     pub order: OrderId,
     /// The packet. Only one order can pay for it.
+    #[bilrost(2)]
     pub packet: PacketId,
     /// The account that pays. It must be in this shard.
+    #[bilrost(3)]
     pub payer: AccountId,
     /// The amount.
+    #[bilrost(4)]
     pub money: Money,
     /// The description of the packet. The ledger only stores it.
+    #[bilrost(5)]
     pub details: Bytes,
 }
 
@@ -441,14 +493,19 @@ pub struct PayPacket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct CreditShare {
     /// The share.
+    #[bilrost(1)]
     pub share: ShareId,
     /// The account that paid for the packet.
+    #[bilrost(2)]
     pub payer: AccountId,
     /// The account that receives the share.
+    #[bilrost(3)]
     pub account: AccountId,
     /// The shard of that account: this one, or another.
+    #[bilrost(4)]
     pub to_shard: ShardId,
     /// The amount.
+    #[bilrost(5)]
     pub money: Money,
 }
 
@@ -460,13 +517,17 @@ pub struct CreditShare {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct RefundPacket {
     /// The packet.
+    #[bilrost(1)]
     pub packet: PacketId,
     /// The account that paid for it.
+    #[bilrost(2)]
     pub payer: AccountId,
     /// The amount.
+    #[bilrost(3)]
     pub money: Money,
     /// Whether the refund undoes the whole payment, because the packet was never created. The
     /// payment then no longer counts towards the payer's daily spending limit.
+    #[bilrost(4)]
     pub is_undone: bool,
 }
 
@@ -478,8 +539,10 @@ pub struct RefundPacket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct AddPendingCredit {
     /// The share and its account.
+    #[bilrost(1)]
     pub key: PendingCreditKey,
     /// The amount.
+    #[bilrost(2)]
     pub money: Money,
 }
 
@@ -494,14 +557,19 @@ pub struct AddPendingCredit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct RetrySuspenseItem {
     /// Idempotency key.
+    #[bilrost(1)]
     pub id: TransferId,
     /// The journal entry that put the money into the suspense account.
+    #[bilrost(2)]
     pub item: JournalNumber,
     /// The account that is credited.
+    #[bilrost(3)]
     pub account: AccountId,
     /// The shard of that account: this one, or another.
+    #[bilrost(4)]
     pub to_shard: ShardId,
     /// The currency of the item.
+    #[bilrost(5)]
     pub currency: Currency,
 }
 
@@ -511,12 +579,16 @@ pub struct RetrySuspenseItem {
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct SetMerchant {
     /// The account.
+    #[bilrost(1)]
     pub merchant: AccountId,
     /// See [`crate::Merchant::name`].
+    #[bilrost(2)]
     pub name: Option<String>,
     /// See [`crate::Merchant::return_url`].
+    #[bilrost(3)]
     pub return_url: Option<String>,
     /// See [`crate::Merchant::webhook_url`].
+    #[bilrost(4)]
     pub webhook_url: Option<String>,
 }
 
@@ -527,16 +599,22 @@ pub struct SetMerchant {
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PlaceOrder {
     /// The caller derives it from the merchant and the merchant's order number.
+    #[bilrost(1)]
     pub order: OrderId,
     /// The account that will be paid.
+    #[bilrost(2)]
     pub merchant: AccountId,
     /// The amount.
+    #[bilrost(3)]
     pub money: Money,
     /// How long the order can be paid, in milliseconds of machine time.
+    #[bilrost(4)]
     pub lifetime_ms: u64,
     /// The merchant's order number.
+    #[bilrost(5)]
     pub number: Bytes,
     /// What is sold.
+    #[bilrost(6)]
     pub subject: Bytes,
 }
 
@@ -551,16 +629,22 @@ pub struct PlaceOrder {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PayOrder {
     /// Idempotency key. The caller derives it from the order and the payer.
+    #[bilrost(1)]
     pub id: TransferId,
     /// The order.
+    #[bilrost(2)]
     pub order: OrderId,
     /// The account that pays. It must be in this shard.
+    #[bilrost(3)]
     pub payer: AccountId,
     /// The account that is paid.
+    #[bilrost(4)]
     pub merchant: AccountId,
     /// The shard of the merchant: this one, or another.
+    #[bilrost(5)]
     pub to_shard: ShardId,
     /// The amount of the order.
+    #[bilrost(6)]
     pub money: Money,
 }
 
@@ -570,8 +654,10 @@ pub struct PayOrder {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct CloseOrder {
     /// The order.
+    #[bilrost(1)]
     pub order: OrderId,
     /// Its merchant.
+    #[bilrost(2)]
     pub merchant: AccountId,
 }
 
@@ -587,17 +673,24 @@ pub struct CloseOrder {
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct RefundOrder {
     /// Idempotency key. The caller derives it from the order and the refund number.
+    #[bilrost(1)]
     pub id: TransferId,
     /// The order.
+    #[bilrost(2)]
     pub order: OrderId,
     /// The account that was paid. It must be in this shard.
+    #[bilrost(3)]
     pub merchant: AccountId,
     /// The account that paid.
+    #[bilrost(4)]
     pub payer: AccountId,
     /// The shard of the payer: this one, or another.
+    #[bilrost(5)]
     pub to_shard: ShardId,
     /// The amount.
+    #[bilrost(6)]
     pub money: Money,
     /// The merchant's refund number. The ledger only forwards it.
+    #[bilrost(7)]
     pub number: Bytes,
 }

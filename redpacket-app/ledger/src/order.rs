@@ -17,9 +17,9 @@
 //! exceed the payment.
 
 use bytes::Bytes;
-use tercet_machine::{Layout, ShardId, Tagged, TimestampMs};
+use tercet_machine::{Count as _, Layout, ShardId, Tagged, TimestampMs};
 
-use crate::account::{AccountKey, CustomerKind};
+use crate::account::{Account, AccountKey, CustomerKind};
 use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_shard};
 use crate::idempotency::IdempotencyKey;
 use crate::ids::{AccountId, JournalNumber, OrderId};
@@ -43,10 +43,13 @@ const _: () = assert!(MAX_CODE < PAYMENT_CODE && MAX_CODE < REFUND_CODE);
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct Merchant {
     /// The name that payers see.
+    #[bilrost(1)]
     pub name: String,
     /// Where the payer's page leads after an order, or empty.
+    #[bilrost(2)]
     pub return_url: String,
     /// Where its webhooks go, or empty.
+    #[bilrost(3)]
     pub webhook_url: String,
 }
 
@@ -56,14 +59,19 @@ impl Tagged for Merchant {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct OrderPayment {
     /// The account that paid.
+    #[bilrost(1)]
     pub payer: AccountId,
     /// The payer's shard.
+    #[bilrost(2)]
     pub from: ShardId,
     /// The journal entry that credited the merchant.
+    #[bilrost(3)]
     pub entry: JournalNumber,
     /// Machine time of that entry.
+    #[bilrost(4)]
     pub at: TimestampMs,
     /// The sum of all refunds.
+    #[bilrost(5)]
     pub refunded: Fen,
 }
 
@@ -87,18 +95,25 @@ tercet_machine::tagged_enum!(OrderState::Open);
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Order {
     /// The account to pay.
+    #[bilrost(1)]
     pub merchant: AccountId,
     /// The amount.
+    #[bilrost(2)]
     pub money: Money,
     /// Machine time at which it was placed.
+    #[bilrost(3)]
     pub placed: TimestampMs,
     /// Machine time at which it expires.
+    #[bilrost(4)]
     pub deadline: TimestampMs,
     /// The merchant's order number.
+    #[bilrost(5)]
     pub number: Bytes,
     /// What is sold.
+    #[bilrost(6)]
     pub subject: Bytes,
     /// The state.
+    #[bilrost(7)]
     pub state: OrderState,
 }
 
@@ -143,7 +158,8 @@ impl Order {
             return Err(Refusal::MerchantDiffers);
         }
         let OrderState::Paid(payment) = self.state else { return Err(Refusal::OrderUnpaid) };
-        if (payment.payer, payment.from) != (refund.payer, refund.to_shard)
+        if payment.payer != refund.payer
+            || payment.from != refund.to_shard
             || self.money.currency != refund.money.currency
         {
             return Err(Refusal::OrderDiffers);
@@ -152,12 +168,19 @@ impl Order {
     }
 }
 
+/// Refuses: `NotMerchant`.
+fn check_merchant(account: &Account) -> Result<(), Refusal> {
+    match account.customer() {
+        Some(customer) if customer.kind == CustomerKind::Merchant => Ok(()),
+        _ => Err(Refusal::NotMerchant),
+    }
+}
+
 impl Transaction<'_> {
+    /// Applies [`SetMerchant`], which lists the refusals.
     pub(crate) fn set_merchant(&mut self, set: &SetMerchant) -> OperationResult {
-        let account = self.unclosed_customer(set.merchant)?;
-        if account.customer().is_none_or(|customer| customer.kind != CustomerKind::Merchant) {
-            return Err(Refusal::NotMerchant);
-        }
+        check_merchant(&self.unclosed_customer(set.merchant)?)?;
+
         let stored: Merchant = self.get(rows::merchant(set.merchant)).unwrap_or_default();
         let row = Merchant {
             name: set.name.clone().unwrap_or(stored.name),
@@ -168,6 +191,7 @@ impl Transaction<'_> {
         Ok(Effect::Updated)
     }
 
+    /// Applies [`PlaceOrder`], which lists the refusals.
     pub(crate) fn place_order(&mut self, place: &PlaceOrder) -> OperationResult {
         let PlaceOrder { order, merchant, money, lifetime_ms, ref number, ref subject } = *place;
         if let Some(existing) = self.get::<Order>(rows::order(order)) {
@@ -178,6 +202,7 @@ impl Transaction<'_> {
                 && existing.deadline == existing.placed.plus(lifetime_ms);
             return if is_same { Ok(Effect::Opened) } else { Err(Refusal::IdReused) };
         }
+
         check_amount(money.amount)?;
         if lifetime_ms == 0 || lifetime_ms > MAX_ORDER_LIFETIME_MS {
             return Err(Refusal::DurationInvalid);
@@ -186,9 +211,8 @@ impl Transaction<'_> {
         if account.currency != money.currency {
             return Err(Refusal::CurrencyMismatch);
         }
-        if account.customer().is_none_or(|customer| customer.kind != CustomerKind::Merchant) {
-            return Err(Refusal::NotMerchant);
-        }
+        check_merchant(&account)?;
+
         let placed = self.context.now;
         let row = Order {
             merchant,
@@ -202,10 +226,11 @@ impl Transaction<'_> {
         self.put(rows::order(order), row.to_bytes());
         self.put(rows::merchant_order(merchant, placed, order), Bytes::new());
         self.schedule_expiry(order, row.deadline);
-        self.state.counts.orders = self.state.counts.orders.saturating_add(1);
+        self.state.counts.orders.increase(1);
         Ok(Effect::Opened)
     }
 
+    /// Applies [`PayOrder`], which lists the refusals.
     pub(crate) fn pay_order(&mut self, pay: &PayOrder) -> OperationResult {
         let PayOrder { id, order, payer, merchant, to_shard, money } = *pay;
         check_amount(money.amount)?;
@@ -213,6 +238,7 @@ impl Transaction<'_> {
         if payer == merchant {
             return Err(Refusal::SameAccount);
         }
+
         let is_local = to_shard == self.context.shard;
         let from = AccountKey::Customer(payer);
         let to = if is_local {
@@ -224,6 +250,7 @@ impl Transaction<'_> {
         debit.check_available(money.amount)?;
         credit.check_max_balance(money.amount)?;
         let updated_limit = self.spending_limit_after(payer, money.amount)?;
+
         let posting = Posting::new(IdempotencyKey::Client(id), from, to, money);
         let posting = Posting { code: PAYMENT_CODE, memo: order.0, ..posting };
         let effect = if is_local {
@@ -232,6 +259,7 @@ impl Transaction<'_> {
             self.mark_order_paid(order, payer, to_shard, number);
             Effect::Booked(number)
         } else {
+            // The merchant's shard checks the order when the payment arrives.
             let payment = OutgoingPayment {
                 posting,
                 to_shard,
@@ -242,6 +270,7 @@ impl Transaction<'_> {
             };
             Effect::Sent(self.send_payment(&payment, debit)?)
         };
+
         if let Some(limit) = updated_limit {
             self.put(rows::spending_limit(payer), limit.to_bytes());
         }
@@ -277,19 +306,25 @@ impl Transaction<'_> {
         entry: JournalNumber,
     ) {
         let Some(row) = self.get::<Order>(rows::order(order)) else { return };
-        let (shard, at) = (self.context.shard, self.context.now);
-        let (merchant, money, number) = (row.merchant, row.money, row.number.clone());
+        let shard = self.context.shard;
+        let at = self.context.now;
+        let Order { merchant, money, .. } = row;
+        let number = row.number.clone();
+
         let state = OrderState::Paid(OrderPayment { payer, from, entry, at, refunded: Fen::ZERO });
         self.put(rows::order(order), Order { state, ..row }.to_bytes());
+
         let event = LedgerRecord::OrderPaid { shard, order, merchant, payer, money, at, number };
         self.send_order_event(&event);
     }
 
+    /// Applies [`CloseOrder`], which lists the refusals.
     pub(crate) fn close_order(&mut self, close: &CloseOrder) -> OperationResult {
         let row: Order = self.get(rows::order(close.order)).ok_or(Refusal::OrderUnknown)?;
         if row.merchant != close.merchant {
             return Err(Refusal::MerchantDiffers);
         }
+
         match row.state_at(self.context.now) {
             OrderState::Paid(_) => return Err(Refusal::OrderPaid),
             OrderState::Closed(_) => {}
@@ -301,18 +336,22 @@ impl Transaction<'_> {
         Ok(Effect::Closed)
     }
 
+    /// Applies [`RefundOrder`], which lists the refusals.
     pub(crate) fn refund_order(&mut self, refund: &RefundOrder) -> OperationResult {
         let RefundOrder { id, order, merchant, payer, to_shard, money, number: ref refund_number } =
             *refund;
         check_amount(money.amount)?;
         check_shard(to_shard)?;
         let debit = self.debit_account(merchant, money.currency)?;
+
         let row: Order = self.get(rows::order(order)).ok_or(Refusal::OrderUnknown)?;
         let payment = row.refundable_payment(refund)?;
-        let refunded =
-            add_to_balance(payment.refunded, money.amount).filter(|sum| *sum <= row.money.amount);
-        let refunded = refunded.ok_or(Refusal::RefundTooLarge)?;
+        let refunded = match add_to_balance(payment.refunded, money.amount) {
+            Some(sum) if sum <= row.money.amount => sum,
+            _ => return Err(Refusal::RefundTooLarge),
+        };
         debit.check_available(money.amount)?;
+
         let is_local = to_shard == self.context.shard;
         let to = if is_local {
             AccountKey::Customer(payer)
@@ -337,6 +376,7 @@ impl Transaction<'_> {
             };
             Effect::Sent(self.send_payment(&payment, debit)?)
         };
+
         let event = LedgerRecord::OrderRefunded {
             shard: self.context.shard,
             order,

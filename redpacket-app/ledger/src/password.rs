@@ -46,10 +46,13 @@ impl PasswordHash {
 /// The counter of wrong attempts since the last correct password.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 struct PasswordAttempts {
+    #[bilrost(1)]
     count: u32,
     /// Machine time of the last attempt.
+    #[bilrost(2)]
     last: TimestampMs,
     /// The slot that this counter occupies. Only counters of unknown usernames have one.
+    #[bilrost(3)]
     slot: Option<u32>,
 }
 
@@ -67,46 +70,57 @@ impl PasswordAttempts {
         let Some(delay_index) = self.count.checked_sub(PASSWORD_FREE_ATTEMPTS) else {
             return TimestampMs(0);
         };
-        let delay =
-            usize::try_from(delay_index).ok().and_then(|index| PASSWORD_DELAYS_MS.get(index));
-        let longest_delay = PASSWORD_DELAYS_MS.last();
-        self.last.plus(delay.or(longest_delay).copied().unwrap_or_default())
+
+        let index = usize::try_from(delay_index).unwrap_or(usize::MAX);
+        let delay_ms = PASSWORD_DELAYS_MS.get(index).or(PASSWORD_DELAYS_MS.last());
+        self.last.plus(delay_ms.copied().unwrap_or_default())
     }
 }
 
+/// The fingerprint of an account's stored hash, or all zeros if it has no password.
+fn fingerprint_of(hash: Option<&PasswordHash>) -> Fingerprint {
+    hash.map(PasswordHash::fingerprint).unwrap_or_default()
+}
+
 impl Transaction<'_> {
+    /// Applies [`SetPasswordHash`], which lists the refusals.
     pub(crate) fn set_password_hash(&mut self, set: &SetPasswordHash) -> OperationResult {
         self.unclosed_customer(set.account)?;
+
         let key = rows::password_hash(set.account);
         let current: Option<PasswordHash> = self.get(key);
         if current.as_ref().is_some_and(|current| current.0 == set.hash) {
             return Ok(Effect::Updated);
         }
-        let fingerprint = current.map_or_else(Fingerprint::default, |hash| hash.fingerprint());
-        if fingerprint != set.previous {
+        if fingerprint_of(current.as_ref()) != set.previous {
             return Err(Refusal::PasswordChanged);
         }
+
         self.put(key, PasswordHash(set.hash.clone()).to_bytes());
         Ok(Effect::Updated)
     }
 
+    /// Applies [`PasswordAttempt`], which lists the refusals.
     pub(crate) fn check_password(&mut self, attempt: &PasswordAttempt) -> OperationResult {
         let PasswordAttempt { counter, compared_with, is_correct } = attempt;
         if let Some(compared_with) = compared_with {
             let stored: Option<PasswordHash> = self.get(rows::password_hash(counter.account));
-            if stored.map_or_else(Fingerprint::default, |hash| hash.fingerprint()) != *compared_with
-            {
+            if fingerprint_of(stored.as_ref()) != *compared_with {
                 return Err(Refusal::PasswordChanged);
             }
         }
-        let (key, now) = (rows::password_attempts(counter), self.context.now);
+
+        let key = rows::password_attempts(counter);
+        let now = self.context.now;
         let attempts: Option<PasswordAttempts> = self.get(key);
         if attempts.is_some_and(|attempts| now < attempts.next_attempt_at()) {
             return Err(Refusal::PasswordLocked);
         }
+
         if *is_correct {
             return Ok(self.clear_password_checks(counter));
         }
+
         let attempts = attempts.unwrap_or_else(|| self.create_counter(counter));
         let count = attempts.count.saturating_add(1);
         self.put(key, PasswordAttempts { count, last: now, ..attempts }.to_bytes());
@@ -142,9 +156,11 @@ impl Transaction<'_> {
         PasswordAttempts { slot: check.slot, ..PasswordAttempts::default() }
     }
 
+    /// Deletes a counter of wrong attempts, and frees its slot.
     pub(crate) fn clear_password_checks(&mut self, check: &PasswordCheck) -> Effect {
         let key = rows::password_attempts(check);
         let Some(attempts) = self.get::<PasswordAttempts>(key) else { return Effect::Counted };
+
         if let Some(slot) = attempts.slot {
             self.delete(rows::password_slot(slot));
         }

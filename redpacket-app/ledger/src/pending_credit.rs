@@ -21,8 +21,10 @@ use crate::transaction::Transaction;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PendingCredit {
     /// The amount.
+    #[bilrost(1)]
     pub money: Money,
     /// Machine time at which it was added to the index.
+    #[bilrost(2)]
     pub since: TimestampMs,
 }
 
@@ -42,6 +44,7 @@ impl Transaction<'_> {
         if let Some(booked) = self.stored_result(&slot) {
             return Ok(booked.effect);
         }
+
         if let Some(existing) = self.get::<PendingCredit>(rows::pending_credit(&key)) {
             return if existing.money == money {
                 Ok(Effect::PendingCreditAdded)
@@ -49,6 +52,7 @@ impl Transaction<'_> {
                 Err(Refusal::IdReused)
             };
         }
+
         check_amount(money.amount)?;
         let account = self.unclosed_customer(key.account)?;
         if account.currency != money.currency {
@@ -58,24 +62,24 @@ impl Transaction<'_> {
         if pending_count >= MAX_PENDING_CREDITS_PER_ACCOUNT {
             return Err(Refusal::TooManyPendingCredits);
         }
+
         self.update_customer(key.account, |customer| {
-            customer.pending_credits = customer.pending_credits.saturating_add(1);
+            customer.pending_credits.increase(1);
         });
-        let count = &mut self.state.counts.pending_credits;
-        *count = count.saturating_add(1);
+        self.state.counts.pending_credits.increase(1);
         let credit = PendingCredit { money, since: self.context.now };
         self.put(rows::pending_credit(&key), credit.to_bytes());
         Ok(Effect::PendingCreditAdded)
     }
 
+    /// Removes a credit from the index, if it is there.
     pub(crate) fn remove_pending_credit(&mut self, key: &PendingCreditKey) -> Effect {
         if self.get::<PendingCredit>(rows::pending_credit(key)).is_some() {
             self.delete(rows::pending_credit(key));
             self.update_customer(key.account, |customer| {
                 customer.pending_credits.decrease(1);
             });
-            let count = &mut self.state.counts.pending_credits;
-            count.decrease(1);
+            self.state.counts.pending_credits.decrease(1);
         }
         Effect::PendingCreditRemoved
     }

@@ -35,7 +35,7 @@ tercet_machine::refusals! {
     DurationInvalid = 10, "the duration is zero or too long";
     /// The limit is negative, or above the highest possible balance.
     LimitInvalid = 11, "the limit is negative or too high";
-    /// The target shard cannot hold customers' accounts, or a cross-shard transfer names its own
+/// The target shard cannot have customers' accounts, or a cross-shard transfer names its own
     /// shard.
     ShardInvalid = 12, "the shard holds no accounts";
     /// Debit and credit account are the same.
@@ -78,7 +78,7 @@ tercet_machine::refusals! {
     PayerDiffers = 31, "another account paid for the packet";
     /// The account has too many pending credits.
     TooManyPendingCredits = 32, "the account has too many pending credits";
-    /// The escrow holds less than the amount.
+/// The balance of the escrow is less than the amount.
     InsufficientEscrow = 33, "the packet's escrow holds less than the amount";
     /// The available balance (without reserved money) is too low.
     InsufficientFunds = 34, "the available balance is too low";

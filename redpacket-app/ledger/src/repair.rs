@@ -11,7 +11,7 @@
 //! Invariant: a repair is booked under the idempotency key and the serial number of the payment that
 //! was lost. So it is booked once, and no later payment gets the same id.
 
-use tercet_machine::{Key, ShardId};
+use tercet_machine::{Count as _, Key, ShardId};
 
 use crate::account::{Account, AccountBody, AccountKey};
 use crate::command::Command;
@@ -25,28 +25,35 @@ use crate::reply::Effect;
 use crate::rows;
 use crate::transaction::{Posting, Transaction};
 
-/// Stands for a customer whom no journal names. The id is in no set, so nobody has this account.
+/// Stands for a customer who appears in no journal. The id is in no set, so nobody has this account.
 pub const UNKNOWN_ACCOUNT: AccountId = AccountId(u128::MAX);
 
 /// A payment between this shard and another, of which only the other one knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct LostPayment {
     /// The other shard.
+    #[bilrost(1)]
     pub peer: ShardId,
     /// The payment.
+    #[bilrost(2)]
     pub id: PaymentId,
     /// See [`JournalEntry::serial`].
+    #[bilrost(3)]
     pub serial: u64,
     /// The amount.
+    #[bilrost(4)]
     pub money: Money,
     /// See [`JournalEntry::code`].
+    #[bilrost(5)]
     pub code: u16,
     /// See [`JournalEntry::memo`].
-    #[bilrost(encoding(tercet_machine::Wide))]
+    #[bilrost(tag(6), encoding(tercet_machine::Wide))]
     pub memo: u128,
     /// The account that paid, or [`UNKNOWN_ACCOUNT`].
+    #[bilrost(7)]
     pub payer: AccountId,
     /// The account that was paid, or [`UNKNOWN_ACCOUNT`].
+    #[bilrost(8)]
     pub payee: AccountId,
 }
 
@@ -89,6 +96,11 @@ impl JournalEntry {
 }
 
 impl LostPayment {
+    /// Whether the amount and the other shard are within the limits.
+    fn is_valid(&self) -> bool {
+        check_amount(self.money.amount).is_ok() && check_shard(self.peer).is_ok()
+    }
+
     const fn clearing(&self) -> AccountKey {
         AccountKey::Clearing(self.peer, self.money.currency)
     }
@@ -133,7 +145,8 @@ impl Repair {
     pub(crate) fn keys(&self, keys: &mut Vec<Key>) {
         match self {
             Self::Sent(payment) => {
-                keys.push(rows::bucket(payment.outgoing_key()).0.to_key());
+                keys.push(rows::bucket(payment.outgoing_key()).row.to_key());
+
                 let mut accounts = vec![payment.clearing(), payment.issue()];
                 if let PaymentId::Share(share) = payment.id {
                     accounts.push(AccountKey::Escrow(share.packet));
@@ -154,43 +167,61 @@ impl Repair {
 impl Transaction<'_> {
     /// Returns how many of the repairs are booked, now or by an earlier command.
     pub(crate) fn repair(&mut self, repairs: &[Repair]) -> u32 {
-        let booked = repairs.iter().filter_map(|repair| match repair {
-            Repair::Sent(payment) => self.book_sent(payment),
-            Repair::Received(payment) => {
-                check_payment(payment)?;
-                self.receive(payment.peer, &payment.record()).ok()
+        let mut booked = 0_u32;
+        for repair in repairs {
+            if self.book_repair(repair) {
+                booked.increase(1);
             }
-            Repair::Returned(payment) => self.book_returned(payment),
-            Repair::Credit(credit) => {
-                self.apply(&Operation::CreditShare(*credit), false).ok().map(drop)
-            }
-            Repair::Refund(refund) => {
-                self.apply(&Operation::RefundPacket(*refund), false).ok().map(drop)
-            }
-        });
-        u32::try_from(booked.count()).unwrap_or(u32::MAX)
+        }
+        booked
     }
 
-    /// It posts no record, because the other shard has the payment.
-    fn book_sent(&mut self, payment: &LostPayment) -> Option<()> {
-        check_payment(payment)?;
-        let mut clearing = self.account(payment.clearing())?;
-        let AccountBody::Clearing { sent, .. } = &mut clearing.body else { return None };
+    /// Returns whether the repair is booked, now or by an earlier command.
+    fn book_repair(&mut self, repair: &Repair) -> bool {
+        let is_first_attempt = false;
+        match repair {
+            Repair::Sent(payment) => payment.is_valid() && self.book_sent(payment),
+            Repair::Received(payment) => {
+                payment.is_valid() && self.receive(payment.peer, &payment.record()).is_ok()
+            }
+            Repair::Returned(payment) => payment.is_valid() && self.book_returned(payment),
+            Repair::Credit(credit) => {
+                self.apply(&Operation::CreditShare(*credit), is_first_attempt).is_ok()
+            }
+            Repair::Refund(refund) => {
+                self.apply(&Operation::RefundPacket(*refund), is_first_attempt).is_ok()
+            }
+        }
+    }
+
+    /// Books [`Repair::Sent`], and returns whether it is booked. It puts no record into the outbox, because
+    /// the other shard has the payment already.
+    fn book_sent(&mut self, payment: &LostPayment) -> bool {
+        let Some(mut clearing) = self.account(payment.clearing()) else { return false };
+        let AccountBody::Clearing { sent, .. } = &mut clearing.body else { return false };
         let slot = self.result_slot(payment.outgoing_key());
         if self.stored_result(&slot).is_some() {
-            return (payment.serial <= *sent).then_some(());
+            return payment.serial <= *sent;
         }
-        *sent = sent.checked_add(1).filter(|next| *next == payment.serial)?;
-        let (debit, payer) = self.payer_of_lost(payment)?;
+        if sent.checked_add(1) != Some(payment.serial) {
+            return false;
+        }
+
+        *sent = payment.serial;
+        let Some((debit, payer)) = self.payer_of_lost(payment) else { return false };
         let posting = payment.posting(payment.outgoing_key(), debit, payment.clearing());
-        let effect = Effect::Sent(self.book(&posting, payer, clearing).ok()?);
+        let Ok(number) = self.book(&posting, payer, clearing) else { return false };
+
+        // `payer` is a copy from before the booking, so this means that the escrow is now empty.
         if let AccountKey::Escrow(packet) = debit
             && payer.balance == payment.money.amount
         {
             self.delete_paid_packet(packet, payment.payer);
         }
+
+        let effect = Effect::Sent(number);
         self.store_result(&slot, StoredResult { effect, fingerprint: Fingerprint::default() });
-        Some(())
+        true
     }
 
     /// The account from which a lost payment is taken. A share of an unknown packet leaves an empty
@@ -203,33 +234,38 @@ impl Transaction<'_> {
                 let body = AccountBody::Escrow { payer: UNKNOWN_ACCOUNT, limit_day: 0 };
                 self.put_account(key, Account::new(currency, self.context.now, body));
             }
+
             if let Ok(escrow) = self.escrow(share.packet, payment.payer, currency)
                 && escrow.balance >= amount
             {
                 return Some((key, escrow));
             }
         }
+
         Some((payment.issue(), self.account(payment.issue())?))
     }
 
-    fn book_returned(&mut self, payment: &LostPayment) -> Option<()> {
-        check_payment(payment)?;
+    /// Books [`Repair::Returned`], and returns whether it is booked.
+    fn book_returned(&mut self, payment: &LostPayment) -> bool {
         let key = payment.id.incoming_key(payment.peer);
         let slot = self.result_slot(key);
         if self.stored_result(&slot).is_some() {
-            return Some(());
+            return true;
         }
-        let mut clearing = self.account(payment.clearing())?;
-        let AccountBody::Clearing { received, .. } = &mut clearing.body else { return None };
-        *received = received.checked_add(1).filter(|next| *next == payment.serial)?;
+
+        let Some(mut clearing) = self.account(payment.clearing()) else { return false };
+        let AccountBody::Clearing { received, .. } = &mut clearing.body else { return false };
+        if received.checked_add(1) != Some(payment.serial) {
+            return false;
+        }
+
+        *received = payment.serial;
+        let Some(issue) = self.account(payment.issue()) else { return false };
         let posting = payment.posting(key, payment.clearing(), payment.issue());
-        let number = self.book(&posting, clearing, self.account(payment.issue())?).ok()?;
+        let Ok(number) = self.book(&posting, clearing, issue) else { return false };
+
         let effect = Effect::Reversed(number);
         self.store_result(&slot, StoredResult { effect, fingerprint: Fingerprint::default() });
-        Some(())
+        true
     }
-}
-
-fn check_payment(payment: &LostPayment) -> Option<()> {
-    check_amount(payment.money.amount).and(check_shard(payment.peer)).ok()
 }

@@ -103,11 +103,14 @@ pub type OperationResult = Result<Effect, Refusal>;
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Reply {
     /// Machine time of the command.
+    #[bilrost(1)]
     pub at: TimestampMs,
     /// The first journal number that this command could use. Lower numbers belong to earlier
     /// commands.
+    #[bilrost(2)]
     pub first: JournalNumber,
     /// The result.
+    #[bilrost(3)]
     pub body: ReplyBody,
 }
 

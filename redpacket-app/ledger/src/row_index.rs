@@ -3,6 +3,8 @@
 //! cache. A batch may load tens of thousands of rows and read some of them many times, so the
 //! lookup must be fast.
 
+use tercet_machine::Count as _;
+
 /// Indexed by row. Each element is the position in the cache plus one, or 0 if the row is not
 /// cached.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -14,12 +16,12 @@ impl RowIndex {
     }
 
     pub(crate) fn set(&mut self, row: usize, position: usize) {
-        let min_length = row.saturating_add(1);
+        let min_length = row.plus(1);
         if self.0.len() < min_length {
             self.0.resize(min_length, 0);
         }
         if let Some(entry) = self.0.get_mut(row) {
-            *entry = u32::try_from(position.saturating_add(1)).unwrap_or_default();
+            *entry = u32::try_from(position.plus(1)).unwrap_or_default();
         }
     }
 

@@ -1,8 +1,8 @@
 //! Builds the keys of rows without an allocation for each key. [`RowKey`] is a single key on the
-//! stack, and [`KeyList`] holds all keys of a batch in one buffer.
+//! stack, and [`KeyList`] stores all keys of a batch in one buffer.
 
 use bytes::Bytes;
-use tercet_machine::Key;
+use tercet_machine::{Count as _, Key};
 
 /// Bytes of the longest key, with some headroom.
 const MAX_KEY_BYTES: usize = 48;
@@ -33,7 +33,7 @@ impl RowKey {
     }
 
     fn push(&mut self, bytes: &[u8]) {
-        let end = self.length.saturating_add(bytes.len());
+        let end = self.length.plus(bytes.len());
         let target = self.bytes.get_mut(self.length..end);
         assert!(target.is_some(), "a row key is too long");
         if let Some(target) = target {
@@ -65,8 +65,9 @@ impl RowKey {
     /// Sets the last six bits to zero, which turns an idempotency key into the key of the row that
     /// stores its result (see `buckets.rs`). Returns the last byte as it was before.
     pub(crate) fn clear_last_bits(&mut self) -> u8 {
-        let last = self.length.checked_sub(1).and_then(|last| self.bytes.get_mut(last));
-        last.map_or(0, |last| std::mem::replace(last, *last & !0x3f))
+        let used = self.bytes.get_mut(..self.length).unwrap_or_default();
+        let Some(last) = used.last_mut() else { return 0 };
+        std::mem::replace(last, *last & !0x3f)
     }
 
     pub(crate) fn as_slice(&self) -> &[u8] {

@@ -27,12 +27,13 @@
 
 use bytes::Bytes;
 use tercet_machine::{
-    DenseKeyRange, Key, Layout, LoadError, Reader, RowSource, TimestampMs, Writer,
+    DenseKeyRange, Key, Layout, LoadError, RowSource, ShardId, TimestampMs, Writer,
 };
 
 use crate::account::{AccountKey, CUSTOMER};
 use crate::idempotency::IdempotencyKey;
 use crate::ids::{AccountId, JournalNumber, OrderId, PacketId, PendingCreditKey, TransferId};
+use crate::money::Currency;
 use crate::operation::PasswordCheck;
 use crate::row_key::RowKey;
 
@@ -57,6 +58,7 @@ const ORDER_DEADLINE: u8 = 0x21;
 const ORDER_REFUND: u8 = 0x22;
 const REDIRECTION: u8 = 0x23;
 const SUSPENDED_CREDIT: u8 = 0x24;
+
 /// The key range of the journal pages. New pages are appended at its end.
 pub(crate) const JOURNAL_PAGES: DenseKeyRange =
     DenseKeyRange { first_byte: JOURNAL, key_bytes: 1 + size_of::<u64>(), is_append_only: true };
@@ -79,13 +81,27 @@ pub(crate) fn account(account: AccountKey) -> RowKey {
     key
 }
 
-/// The key of the row (bucket) that stores the result of an idempotency key. Also returns the last
-/// byte of the idempotency key, which identifies the result within that row.
-pub(crate) fn bucket(idempotency_key: IdempotencyKey) -> (RowKey, u8) {
-    let mut key = RowKey::tagged(TRANSFER);
-    idempotency_key.append_to(&mut key);
-    let last_byte = key.clear_last_bits();
-    (key, last_byte)
+pub(crate) fn customer(id: AccountId) -> RowKey {
+    account(AccountKey::Customer(id))
+}
+
+pub(crate) fn clearing(peer: ShardId, currency: Currency) -> RowKey {
+    account(AccountKey::Clearing(peer, currency))
+}
+
+/// Where the result of an idempotency key is stored.
+pub(crate) struct BucketKey {
+    /// The key of the row (bucket).
+    pub(crate) row: RowKey,
+    /// The last byte of the idempotency key, which identifies the result within that row.
+    pub(crate) last_byte: u8,
+}
+
+pub(crate) fn bucket(idempotency_key: IdempotencyKey) -> BucketKey {
+    let mut row = RowKey::tagged(TRANSFER);
+    idempotency_key.append_to(&mut row);
+    let last_byte = row.clear_last_bits();
+    BucketKey { row, last_byte }
 }
 
 pub(crate) fn hold(hold: TransferId) -> RowKey {
@@ -214,8 +230,8 @@ pub(crate) fn bytes_of(value: &impl Layout) -> Bytes {
     out.finish()
 }
 
-/// The customer that owns an account row, or the row of a credit that waits. Returns `None` for all
-/// other rows.
+/// The customer that owns an account row, or the row of a pending or suspended credit. Returns `None` for
+/// all other rows.
 #[must_use]
 pub fn account_of_row(key: &[u8]) -> Option<AccountId> {
     let ([ACCOUNT, CUSTOMER, id @ ..] | [PENDING_CREDIT | SUSPENDED_CREDIT, id @ ..]) = key else {
@@ -224,13 +240,16 @@ pub fn account_of_row(key: &[u8]) -> Option<AccountId> {
     id.first_chunk().map(|id| AccountId(u128::from_be_bytes(*id)))
 }
 
+/// The order at the end of a key, in the index by deadline or in that by merchant.
+pub(crate) fn last_order_id(key: &[u8]) -> Option<OrderId> {
+    key.last_chunk().map(|id| OrderId(u128::from_be_bytes(*id)))
+}
+
 /// Decodes a row's key, without its tag.
 pub(crate) fn decode_key<T: Layout>(key: &[u8]) -> Result<T, LoadError> {
-    let mut input = Reader::new(Key::copy_from_slice(key));
-    let decoded = input.u8().and_then(|_| T::decode(&mut input));
-    decoded
-        .and_then(|decoded| input.end().map(|()| decoded))
-        .map_err(|error| LoadError::row(key, error))
+    let (_tag, decoded) = <(u8, T)>::from_bytes(&Key::copy_from_slice(key))
+        .map_err(|error| LoadError::row(key, error))?;
+    Ok(decoded)
 }
 
 /// Decodes a row's value.
@@ -265,8 +284,6 @@ pub(crate) fn scan<K: Layout, V: Layout>(
 
 #[cfg(test)]
 mod tests {
-    use tercet_machine::ShardId;
-
     use super::*;
     use crate::ids::ShareId;
 

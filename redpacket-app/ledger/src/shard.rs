@@ -5,8 +5,8 @@
 //! Invariant: memory does not grow with accounts or transfers.
 
 use tercet_machine::{
-    Context, DenseKeyRange, Key, LoadError, Machine, RowSource, Rows, ShardId, StoreFailure,
-    TimestampMs,
+    Context, Count as _, DenseKeyRange, Key, LoadError, Machine, RowSource, Rows, ShardId,
+    StoreFailure, TimestampMs,
 };
 
 use crate::command::{Command, DueHold};
@@ -65,19 +65,20 @@ impl LedgerMachine {
         if self.state.counts.holds == 0 {
             return Ok(due);
         }
-        let (from, to) = (
-            rows::deadline(TimestampMs(0), TransferId(0)),
-            rows::deadline(now.plus(1), TransferId(0)),
-        );
-        let mut add = |(_, hold): (TimestampMs, TransferId), accounts| {
+
+        let from = rows::deadline(TimestampMs(0), TransferId(0));
+        let to = rows::deadline(now.plus(1), TransferId(0));
+        let scanned = rows::scan(rows, from.as_slice(), to.as_slice(), &mut |key, accounts| {
+            let (_, hold): (TimestampMs, TransferId) = key;
             let HoldAccounts { debit, credit } = accounts;
             due.push(DueHold { hold, debit, credit });
-            Ok::<_, LoadError>(due.len() < MAX_TICK_HOLDS)
-        };
-        match rows::scan(rows, from.as_slice(), to.as_slice(), &mut add) {
+            Ok(due.len() < MAX_TICK_HOLDS)
+        });
+
+        match scanned {
             Ok(()) => Ok(due),
             Err(LoadError::Store(failure)) => Err(failure),
-            Err(error) => Err(StoreFailure(error.to_string())),
+            Err(error) => Err(StoreFailure::new(error.to_string())),
         }
     }
 }
@@ -104,26 +105,26 @@ impl Machine for LedgerMachine {
     }
 
     fn apply(&mut self, context: &Context, command: Command, rows: &mut Rows) -> Reply {
-        let (at, first) = (context.now, self.state.last.next());
-        let body = if let Err(refusal) = command.check_sizes() {
-            ReplyBody::Single(Err(refusal))
-        } else {
-            let mut transaction =
-                Transaction::begin(context, &mut self.state, &mut self.cache, rows);
-            match command {
-                Command::Single(operation) => {
-                    // Only the items of a batch can be marked as first attempts.
-                    let is_first_attempt = false;
-                    ReplyBody::Single(transaction.apply(&operation, is_first_attempt))
-                }
-                Command::Batch(items) => ReplyBody::Batch(transaction.apply_batch(&items)),
-                Command::Tick(due) => ReplyBody::Ticked(transaction.tick(&due)),
-                Command::ExpireOrders(due) => ReplyBody::Ticked(transaction.expire_orders(&due)),
-                Command::Repair(repairs) => ReplyBody::Repaired(transaction.repair(&repairs)),
-                Command::Published(number) => {
-                    self.state.published = self.state.published.max(number.min(self.state.last));
-                    ReplyBody::Published(self.state.published)
-                }
+        let at = context.now;
+        let first = self.state.last.next();
+        if let Err(refusal) = command.check_sizes() {
+            return Reply { at, first, body: ReplyBody::Single(Err(refusal)) };
+        }
+
+        let mut transaction = Transaction::begin(context, &mut self.state, &mut self.cache, rows);
+        let body = match command {
+            Command::Single(operation) => {
+                // Only the items of a batch can be marked as first attempts.
+                let is_first_attempt = false;
+                ReplyBody::Single(transaction.apply(&operation, is_first_attempt))
+            }
+            Command::Batch(items) => ReplyBody::Batch(transaction.apply_batch(&items)),
+            Command::Tick(due) => ReplyBody::Ticked(transaction.tick(&due)),
+            Command::ExpireOrders(due) => ReplyBody::Ticked(transaction.expire_orders(&due)),
+            Command::Repair(repairs) => ReplyBody::Repaired(transaction.repair(&repairs)),
+            Command::Published(number) => {
+                self.state.published = self.state.published.max(number.min(self.state.last));
+                ReplyBody::Published(self.state.published)
             }
         };
         Reply { at, first, body }
@@ -144,8 +145,9 @@ impl Machine for LedgerMachine {
         source: ShardId,
         record: LedgerRecord,
         rows: &mut Rows,
-    ) -> Result<(), String> {
-        Transaction::begin(context, &mut self.state, &mut self.cache, rows).receive(source, &record)
+    ) -> Result<(), tercet_machine::RecordRejection> {
+        let mut transaction = Transaction::begin(context, &mut self.state, &mut self.cache, rows);
+        Ok(transaction.receive(source, &record)?)
     }
 
     fn due(&self, rows: &dyn RowSource, now: TimestampMs) -> Result<Option<Command>, StoreFailure> {
@@ -156,20 +158,21 @@ impl Machine for LedgerMachine {
         Ok(Some(Command::Tick(due)))
     }
 
-    fn describe_release(
+    fn describe_activation(
         &self,
         rows: &dyn RowSource,
         now: TimestampMs,
     ) -> Result<Vec<String>, StoreFailure> {
-        let [from, to] =
-            [TimestampMs(0), now.plus(1)].map(|time| rows::deadline(time, TransferId(0)));
+        let from = rows::deadline(TimestampMs(0), TransferId(0));
+        let to = rows::deadline(now.plus(1), TransferId(0));
         let mut holds = 0_u64;
         rows.scan(from.as_slice(), to.as_slice(), &mut |_, _| {
-            holds = holds.saturating_add(1);
+            holds.increase(1);
             true
         })?;
         let orders = DueOrders::count_open(&self.state, rows, now)?;
-        let unpublished = self.state.last.0.saturating_sub(self.state.published.0);
+        let unpublished = self.state.last.0.minus(self.state.published.0);
+
         let lines = [
             (holds, "holds would expire"),
             (orders, "open orders would expire, each with a webhook to its merchant"),

@@ -31,12 +31,16 @@ const fn day_of(now: TimestampMs) -> u64 {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct SpendingLimit {
     /// The maximum amount of one payment, or 0 for no limit.
+    #[bilrost(1)]
     pub max_payment: Fen,
     /// The maximum sum of the payments of a day, or 0 for no limit.
+    #[bilrost(2)]
     pub max_day: Fen,
     /// The day of the last payment, in days since 1970 in China's time zone.
+    #[bilrost(3)]
     pub day: u64,
     /// The sum of the payments of that day.
+    #[bilrost(4)]
     pub spent: Fen,
 }
 
@@ -63,15 +67,18 @@ impl SpendingLimit {
 }
 
 impl Transaction<'_> {
+    /// Applies [`SetSpendingLimit`], which lists the refusals.
     pub(crate) fn set_spending_limit(&mut self, set: &SetSpendingLimit) -> OperationResult {
         let SetSpendingLimit { account, max_payment, max_day, is_initial } = *set;
         check_limit(max_payment)?;
         check_limit(max_day)?;
         self.unclosed_customer(account)?;
+
         let current: Option<SpendingLimit> = self.get(rows::spending_limit(account));
         if is_initial && current.is_some() {
             return Ok(Effect::Updated);
         }
+
         // Keep `day` and `spent`, so that today's payments count towards the new limits.
         let mut limit = current.unwrap_or_default();
         limit.max_payment = max_payment.unwrap_or(limit.max_payment);
@@ -84,7 +91,9 @@ impl Transaction<'_> {
     /// Does nothing if the row now counts the payments of another day.
     pub(crate) fn undo_spending(&mut self, payer: AccountId, amount: Fen, limit_day: u64) {
         let limit: Option<SpendingLimit> = self.get(rows::spending_limit(payer));
-        if let Some(limit) = limit.filter(|limit| limit.day == limit_day) {
+        if let Some(limit) = limit
+            && limit.day == limit_day
+        {
             let spent = Fen(limit.spent.0.saturating_sub(amount.0));
             let limit = SpendingLimit { spent, ..limit };
             self.put(rows::spending_limit(payer), limit.to_bytes());

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use tercet_machine::{LoadError, RowSource, Tagged};
 
 use crate::account::AccountKey;
+use crate::discrepancy::CountKind;
 use crate::ids::JournalNumber;
 use crate::journal::ChainHash;
 use crate::money::{Currency, Fen};
@@ -20,22 +21,22 @@ use crate::rows;
 pub struct BalanceSums {
     /// The balance of the issue account: the net amount that has entered the ledger through this
     /// shard, negated.
-    #[bilrost(encoding(tercet_machine::Wide))]
+    #[bilrost(tag(1), encoding(tercet_machine::Wide))]
     pub issue: i128,
     /// The sum of all customers' accounts.
-    #[bilrost(encoding(tercet_machine::Wide))]
+    #[bilrost(tag(2), encoding(tercet_machine::Wide))]
     pub customers: i128,
     /// The sum of all holds. This money is also included in `customers`.
-    #[bilrost(encoding(tercet_machine::Wide))]
+    #[bilrost(tag(3), encoding(tercet_machine::Wide))]
     pub held: i128,
     /// The sum of all escrows.
-    #[bilrost(encoding(tercet_machine::Wide))]
+    #[bilrost(tag(4), encoding(tercet_machine::Wide))]
     pub escrow: i128,
     /// The sum of all clearing accounts: what this shard owes to others, less what they owe to it.
-    #[bilrost(encoding(tercet_machine::Wide))]
+    #[bilrost(tag(5), encoding(tercet_machine::Wide))]
     pub clearing: i128,
-    /// The balance of the suspense account, which holds money that could not be credited.
-    #[bilrost(encoding(tercet_machine::Wide))]
+    /// The balance of the suspense account, which has the money that could not be credited.
+    #[bilrost(tag(6), encoding(tercet_machine::Wide))]
     pub suspense: i128,
 }
 
@@ -64,29 +65,35 @@ impl BalanceSums {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct LedgerCounts {
     /// Customers' accounts, including closed ones.
+    #[bilrost(1)]
     pub accounts: u64,
     /// Packets with money in their escrow.
+    #[bilrost(2)]
     pub packets: u64,
     /// Holds that have not ended.
+    #[bilrost(3)]
     pub holds: u64,
     /// Credits on their way to an account.
+    #[bilrost(4)]
     pub pending_credits: u64,
     /// Items in the suspense accounts. An operator must resolve each of them.
+    #[bilrost(5)]
     pub suspense_items: u64,
     /// Orders, including closed ones.
+    #[bilrost(6)]
     pub orders: u64,
 }
 
 impl LedgerCounts {
-    /// Each count with the name that an audit reports for it.
-    pub(crate) const fn with_names(&self) -> [(&'static str, u64); 6] {
+    /// Each count with the kind that an audit reports for it.
+    pub(crate) const fn with_kinds(&self) -> [(CountKind, u64); 6] {
         [
-            ("accounts", self.accounts),
-            ("packets", self.packets),
-            ("holds", self.holds),
-            ("pending credits", self.pending_credits),
-            ("suspense items", self.suspense_items),
-            ("orders", self.orders),
+            (CountKind::Accounts, self.accounts),
+            (CountKind::Packets, self.packets),
+            (CountKind::Holds, self.holds),
+            (CountKind::PendingCredits, self.pending_credits),
+            (CountKind::SuspenseItems, self.suspense_items),
+            (CountKind::Orders, self.orders),
         ]
     }
 }
@@ -95,13 +102,19 @@ impl LedgerCounts {
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct State {
     /// The last journal entry.
+    #[bilrost(1)]
     pub(crate) last: JournalNumber,
     /// The hash of the journal up to `last`.
+    #[bilrost(2)]
     pub(crate) hash: ChainHash,
     /// The last journal entry that the servers have published to the journal topic.
+    #[bilrost(3)]
     pub(crate) published: JournalNumber,
+    #[bilrost(4)]
     pub(crate) counts: LedgerCounts,
+    #[bilrost(5)]
     pub(crate) sums: BTreeMap<Currency, BalanceSums>,
+    #[bilrost(6)]
     pub(crate) order_expiry: OrderExpiry,
 }
 
@@ -110,8 +123,10 @@ impl Tagged for State {}
 impl State {
     pub(crate) fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         let key = rows::state();
-        let row = rows.get(key.as_slice())?;
-        row.map_or(Ok(Self::default()), |value| rows::decode_value(key.as_slice(), &value))
+        match rows.get(key.as_slice())? {
+            Some(value) => rows::decode_value(key.as_slice(), &value),
+            None => Ok(Self::default()),
+        }
     }
 
     /// Updates the sums for an amount that moves from `debit` to `credit`.

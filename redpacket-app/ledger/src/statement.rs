@@ -13,9 +13,11 @@
 
 use bytes::Bytes;
 use redpacket_types::varint;
-use tercet_machine::{DecodeError, Layout, LoadError, Reader, RowSource, TimestampMs, Writer};
+use tercet_machine::{
+    Count as _, DecodeError, Layout, LoadError, Reader, RowSource, TimestampMs, Writer,
+};
 
-use crate::account::{Account, AccountKey};
+use crate::account::Account;
 use crate::ids::{AccountId, JournalNumber};
 use crate::journal::JournalEntry;
 use crate::journal_reader::JournalReader;
@@ -73,7 +75,11 @@ impl EntryKind {
 }
 
 /// A statement line as it is stored: the number and the kind of its journal entry.
-pub(crate) type StoredLine = (JournalNumber, EntryKind);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StoredLine {
+    pub(crate) number: JournalNumber,
+    pub(crate) kind: EntryKind,
+}
 
 /// The newest lines of a statement, in the row of the account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,26 +116,31 @@ impl StatementTail {
 
     /// Adds a line. If the tail is then full, its lines move into a new row, which is returned for
     /// the caller to store.
-    pub(crate) fn push(&mut self, (number, kind): StoredLine) -> Option<StatementRow> {
+    pub(crate) fn push(&mut self, StoredLine { number, kind }: StoredLine) -> Option<StatementRow> {
         let delta = number.0.wrapping_sub(self.last.0);
         let (line, length) =
             varint::encode_to_array(delta.wrapping_shl(KIND_BITS) | u64::from(kind as u8));
         let start = usize::from(self.length);
-        let end = start.saturating_add(length);
+        let end = start.plus(length);
         let free = self.bytes.get_mut(start..end).zip(line.get(..length));
-        assert!(free.is_some(), "the statement tail has no room for another line");
+        assert!(free.is_some(), "the statement tail is too full for another line");
         if let Some((free, line)) = free {
             free.copy_from_slice(line);
         }
+
         self.length = u8::try_from(end).unwrap_or(u8::MAX);
-        self.lines = self.lines.saturating_add(1);
-        (self.count, self.last) = (self.count.saturating_add(1), number);
-        let free_bytes = STATEMENT_TAIL_BYTES.saturating_sub(end);
+        self.lines.increase(1);
+        self.count.increase(1);
+        self.last = number;
+
+        // The tail is full if it has enough lines, or if the next line might not fit.
+        let free_bytes = STATEMENT_TAIL_BYTES.minus(end);
         if self.count < STATEMENT_TAIL_LINES && free_bytes >= varint::MAX_VARINT_BYTES {
             return None;
         }
+
         let first = decode_first_number(self.as_slice()).unwrap_or(number);
-        let mut row = Writer::with_capacity(self.as_slice().len().saturating_add(1));
+        let mut row = Writer::with_capacity(self.as_slice().len().plus(1));
         row.u8(VERSION);
         row.raw(self.as_slice());
         *self = Self { lines: self.lines, ..Self::EMPTY };
@@ -158,9 +169,9 @@ impl Layout for StatementTail {
         let mut tail = Self { lines: varint::decode(input)?, length: input.u8()?, ..Self::EMPTY };
         let bytes = tail.bytes.get_mut(..usize::from(tail.length));
         input.fill(bytes.ok_or(DecodeError::Invalid("length of a statement tail"))?)?;
+
         let mut count: u8 = 0;
-        let last = visit_lines(tail.as_slice(), &mut |_| count = count.saturating_add(1))
-            .unwrap_or_default();
+        let last = visit_lines(tail.as_slice(), &mut |_, _| count.increase(1)).unwrap_or_default();
         Ok(Self { count, last, ..tail })
     }
 }
@@ -191,24 +202,29 @@ fn decode_first_number(lines: &[u8]) -> Result<JournalNumber, DecodeError> {
 fn decode_lines(lines: &[u8]) -> Result<Vec<StoredLine>, DecodeError> {
     let mut decoded = Vec::with_capacity(usize::from(STATEMENT_TAIL_LINES));
     let mut decode_error = None;
-    visit_lines(lines, &mut |(number, kind)| match EntryKind::from_number(kind) {
-        Ok(kind) => decoded.push((number, kind)),
+    visit_lines(lines, &mut |number, kind| match EntryKind::from_number(kind) {
+        Ok(kind) => decoded.push(StoredLine { number, kind }),
         Err(error) => decode_error = Some(error),
     })?;
-    decode_error.map_or(Ok(decoded), Err)
+
+    match decode_error {
+        Some(error) => Err(error),
+        None => Ok(decoded),
+    }
 }
 
 /// Calls `visit` with the journal number and the numeric kind of each line. Returns the last
 /// journal number.
 fn visit_lines(
     lines: &[u8],
-    visit: &mut dyn FnMut((JournalNumber, u64)),
+    visit: &mut dyn FnMut(JournalNumber, u64),
 ) -> Result<JournalNumber, DecodeError> {
-    let (mut bytes, mut last) = (lines.iter().copied().peekable(), 0_u64);
+    let mut bytes = lines.iter().copied().peekable();
+    let mut last = 0_u64;
     while bytes.peek().is_some() {
         let line = varint::read(|| bytes.next().ok_or(DecodeError::Short))?;
         last = last.wrapping_add(line.wrapping_shr(KIND_BITS));
-        visit((JournalNumber(last), line & KIND_MASK));
+        visit(JournalNumber(last), line & KIND_MASK);
     }
     Ok(JournalNumber(last))
 }
@@ -283,7 +299,7 @@ struct LineFilter<'a> {
 impl LineFilter<'_> {
     /// Adds a line if it matches, and returns whether more lines are needed.
     fn push(&mut self, line: StoredLine) -> bool {
-        let (number, kind) = line;
+        let StoredLine { number, kind } = line;
         let is_past_range = match self.query.order {
             StatementOrder::NewestFirst => number < self.from,
             StatementOrder::OldestFirst => number >= self.before,
@@ -294,14 +310,15 @@ impl LineFilter<'_> {
         if number < self.from || number >= self.before {
             return true;
         }
-        self.scanned = self.scanned.saturating_add(1);
+
+        self.scanned.increase(1);
         let is_match = self.query.kinds.is_empty() || self.query.kinds.contains(&kind);
-        if self.scanned > MAX_STATEMENT_LINES_SCANNED
-            || (is_match && self.selected.len() >= self.limit)
-        {
+        let is_beyond_page = is_match && self.selected.len() >= self.limit;
+        if is_beyond_page || self.scanned > MAX_STATEMENT_LINES_SCANNED {
             self.next = Some(number);
             return false;
         }
+
         if is_match {
             self.selected.push(line);
         }
@@ -324,12 +341,13 @@ pub(crate) fn page(
     account: AccountId,
     query: &StatementQuery,
 ) -> Result<StatementPage, LoadError> {
-    let key = rows::account(AccountKey::Customer(account));
+    let key = rows::customer(account);
     let Some(row) = rows.get(key.as_slice())? else { return Ok(StatementPage::default()) };
     let row: Account = rows::decode_value(key.as_slice(), &row)?;
     let Some(customer) = row.customer() else { return Ok(StatementPage::default()) };
     let tail = customer.statement.read();
     let tail = tail.map_err(|error| LoadError::row(key.as_slice(), error))?;
+
     let (from, before) = number_range(rows, query, tail.last().copied())?;
     let limit = query.limit.clamp(1, MAX_PAGE_ITEMS);
     let mut filter =
@@ -346,10 +364,12 @@ pub(crate) fn page(
             }
         }
     }
+
     load_entries(rows, account, filter)
 }
 
-/// The range of journal numbers that match the query by time and cursor.
+/// The range of journal numbers that match the query by time and cursor: the first number, and the
+/// exclusive end.
 fn number_range(
     rows: &dyn RowSource,
     query: &StatementQuery,
@@ -357,13 +377,21 @@ fn number_range(
 ) -> Result<(JournalNumber, JournalNumber), LoadError> {
     let journal = JournalReader::new(rows);
     let last = match newest {
-        Some((number, _)) => number,
+        Some(line) => line.number,
         // The tail is empty, so the newest line is not known here. The end of the journal is an
         // upper bound for it.
         None => State::load(rows)?.last,
     };
-    let mut from = query.from.map_or(Ok(JournalNumber(0)), |at| journal.first_at(at, last))?;
-    let mut before = query.before.map_or(Ok(last.next()), |at| journal.first_at(at, last))?;
+
+    let mut from = match query.from {
+        Some(at) => journal.first_at(at, last)?,
+        None => JournalNumber(0),
+    };
+    let mut before = match query.before {
+        Some(at) => journal.first_at(at, last)?,
+        None => last.next(),
+    };
+
     match (query.order, query.cursor) {
         (StatementOrder::NewestFirst, Some(cursor)) => before = before.min(cursor.next()),
         (StatementOrder::OldestFirst, Some(cursor)) => from = from.max(cursor),
@@ -372,6 +400,7 @@ fn number_range(
     Ok((from, before))
 }
 
+/// Passes the statement rows to `filter`, the newest first, until the page is complete.
 fn scan_rows_newest_first(
     rows: &dyn RowSource,
     account: AccountId,
@@ -379,6 +408,7 @@ fn scan_rows_newest_first(
 ) -> Result<(), LoadError> {
     let from = rows::statement(account, JournalNumber(0));
     let to = rows::statement(account, filter.before);
+
     let mut needs_more = Ok(true);
     rows.scan_back(from.as_slice(), to.as_slice(), &mut |key, value| {
         needs_more = decode_row(key, value).map(|lines| filter.push_lines(lines));
@@ -403,6 +433,7 @@ fn scan_rows_oldest_first(
         start = Bytes::copy_from_slice(key);
         false
     })?;
+
     let end = rows::statement(account, filter.before);
     let mut needs_more = true;
     rows::scan_bytes(rows, &start, end.as_slice(), |key, value| {
@@ -420,7 +451,7 @@ fn load_entries(
 ) -> Result<StatementPage, LoadError> {
     let mut journal = JournalReader::new(rows);
     let mut lines = Vec::with_capacity(filter.selected.len());
-    for (number, kind) in filter.selected {
+    for StoredLine { number, kind } in filter.selected {
         if let Some(entry) = journal.entry(number)?
             && let Some((change, balance)) = entry.change_of(account)
         {

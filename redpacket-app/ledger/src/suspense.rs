@@ -23,16 +23,22 @@ use crate::transaction::{Posting, Transaction};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct SuspenseItem {
     /// The shard that sent the payment.
+    #[bilrost(1)]
     pub source: ShardId,
     /// The payment.
+    #[bilrost(2)]
     pub payment_id: PaymentId,
     /// The account that should have been credited.
+    #[bilrost(3)]
     pub account: AccountId,
     /// The amount.
+    #[bilrost(4)]
     pub money: Money,
     /// Why the account was not credited.
+    #[bilrost(5)]
     pub reason: Refusal,
     /// When the money was put into the suspense account.
+    #[bilrost(6)]
     pub since: TimestampMs,
 }
 
@@ -41,18 +47,18 @@ impl Tagged for SuspenseItem {}
 /// Why an account cannot take a [`SuspenseItem`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
-    /// The account is at its maximum balance. Its owner can make room.
+    /// The credit would exceed the account's maximum balance. It can be booked once the owner has spent enough.
     AccountFull,
     /// The amount alone is above the maximum balance.
     AmountTooLarge,
-    /// The account is closed, or the money was suspended for another reason than a lack of room.
+    /// The account is closed, or the money was suspended for another reason than the maximum balance.
     AccountUnusable,
 }
 
 impl SuspenseItem {
-    /// What keeps the money from `account`, the current row of its payee.
+    /// Why the money cannot be credited to `account`, the current row of its payee, or `None` if it can.
     pub(crate) fn obstacle(&self, account: Option<&Account>) -> Option<Obstacle> {
-        let customer = account.and_then(Account::customer).filter(|it| it.is_open());
+        let customer = account.and_then(Account::customer).filter(|customer| customer.is_open());
         let (Some(account), Some(customer)) = (account, customer) else {
             return Some(Obstacle::AccountUnusable);
         };
@@ -108,15 +114,16 @@ impl Transaction<'_> {
             Ok(row) => Effect::Booked(self.book(&posting, debit, row)?),
             Err(reason) => {
                 let number = self.book_to_suspense(&posting, debit)?;
-                let (money, since) = (posting.money, self.context.now);
+                let money = posting.money;
+                let since = self.context.now;
                 let item = SuspenseItem { source, payment_id, account, money, reason, since };
                 self.put(rows::suspense_item(number), item.to_bytes());
                 self.put(rows::suspended_credit(account, number), money.amount.to_bytes());
-                let items = &mut self.state.counts.suspense_items;
-                *items = items.saturating_add(1);
+                self.state.counts.suspense_items.increase(1);
                 Effect::InSuspense(number)
             }
         };
+
         if let PaymentId::Share(share) = payment_id {
             self.remove_pending_credit(&PendingCreditKey { account, source, share });
         }
@@ -148,6 +155,7 @@ impl Transaction<'_> {
         if row.currency != money.currency {
             return Err(Refusal::CurrencyMismatch);
         }
+
         // The account's own limit does not apply to a reversal or to the refund of an order.
         let is_returned =
             matches!(credit.payment_id, PaymentId::Reversal(_)) || credit.is_order_refund();
@@ -158,11 +166,13 @@ impl Transaction<'_> {
         Ok(row)
     }
 
+    /// Applies [`RetrySuspenseItem`], which lists the refusals.
     pub(crate) fn retry_suspense_item(&mut self, retry: &RetrySuspenseItem) -> OperationResult {
         let RetrySuspenseItem { id, item: number, account, to_shard, currency } = *retry;
         check_shard(to_shard)?;
         let item: SuspenseItem =
             self.get(rows::suspense_item(number)).ok_or(Refusal::SuspenseItemUnknown)?;
+
         let is_local = to_shard == self.context.shard;
         let suspense = AccountKey::Suspense(currency);
         let target = if is_local {
@@ -173,23 +183,29 @@ impl Transaction<'_> {
         let money = item.money;
         let (debit, credit) = self.transfer_accounts(suspense, target, money.currency)?;
         credit.check_max_balance(money.amount)?;
+
         let posting = Posting::new(IdempotencyKey::Client(id), suspense, target, money);
         let posting = Posting { memo: u128::from(number.0), ..posting };
         let effect = if is_local {
             Effect::Booked(self.book(&posting, debit, credit)?)
         } else {
-            let (payment_id, from) = (PaymentId::Transfer(id), item.account);
-            let payment =
-                OutgoingPayment { posting, to_shard, payment_id, from, account, limit_day: 0 };
+            let payment = OutgoingPayment {
+                posting,
+                to_shard,
+                payment_id: PaymentId::Transfer(id),
+                from: item.account,
+                account,
+                limit_day: 0,
+            };
             Effect::Sent(self.send_payment(&payment, debit)?)
         };
+
         self.delete(rows::suspense_item(number));
         self.delete(rows::suspended_credit(item.account, number));
         if account != item.account {
             self.put(rows::redirection(number), account.to_bytes());
         }
-        let items = &mut self.state.counts.suspense_items;
-        items.decrease(1);
+        self.state.counts.suspense_items.decrease(1);
         Ok(effect)
     }
 }

@@ -56,6 +56,20 @@ impl Posting {
     }
 }
 
+/// The positions of both accounts of a posting in the cache.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TransferSlots {
+    pub(crate) debit: AccountSlot,
+    pub(crate) credit: AccountSlot,
+}
+
+/// The balances of both accounts after a posting.
+#[derive(Clone, Copy, Debug)]
+struct Balances {
+    debit: Fen,
+    credit: Fen,
+}
+
 /// The buffered changes of the running chain of linked operations, and the state to restore if it
 /// fails.
 #[derive(Debug)]
@@ -133,8 +147,10 @@ impl<'a> Transaction<'a> {
         });
     }
 
+    /// Moves the buffered changes of the chain into the batch.
     pub(crate) fn commit_chain(&mut self) {
         let Some(chain) = self.chain.take() else { return };
+
         for (key, value) in chain.rows {
             match value {
                 Some(value) => self.rows.put(key, value),
@@ -144,17 +160,20 @@ impl<'a> Transaction<'a> {
         for page in chain.pages {
             self.rows.add(rows::journal(page.first).to_key(), page.value);
         }
+
         for (key, result) in chain.results {
             let slot = self.result_slot(key);
             self.store_result(&slot, result);
         }
         let BatchCache { accounts, chain_accounts, .. } = &mut *self.cache;
         chain_accounts.move_changes_to(accounts);
+
         for (target, record) in chain.outbox {
             self.rows.post(target, record);
         }
     }
 
+    /// Discards the changes of the chain.
     pub(crate) fn roll_back_chain(&mut self) {
         let Some(chain) = self.chain.take() else { return };
         *self.state = chain.state_before;
@@ -166,21 +185,26 @@ impl<'a> Transaction<'a> {
     pub(crate) fn get<T: Layout>(&self, key: RowKey) -> Option<T> {
         let key = key.as_slice();
         let changed = self.chain.as_ref().and_then(|chain| chain.rows.get(key));
-        let value = changed.map_or_else(|| self.rows.get(key), Option::as_ref);
-        decode_or_panic(key, value?)
+        let value = match changed {
+            Some(value) => value.as_ref()?,
+            None => self.rows.get(key)?,
+        };
+        decode_or_panic(key, value)
     }
 
     pub(crate) fn put(&mut self, key: RowKey, value: Bytes) {
-        match &mut self.chain {
-            Some(chain) => drop(chain.rows.insert(key.to_key(), Some(value))),
-            None => self.rows.set(key.as_slice(), value),
+        if let Some(chain) = &mut self.chain {
+            chain.rows.insert(key.to_key(), Some(value));
+        } else {
+            self.rows.set(key.as_slice(), value);
         }
     }
 
     pub(crate) fn delete(&mut self, key: RowKey) {
-        match &mut self.chain {
-            Some(chain) => drop(chain.rows.insert(key.to_key(), None)),
-            None => self.rows.delete(key.to_key()),
+        if let Some(chain) = &mut self.chain {
+            chain.rows.insert(key.to_key(), None);
+        } else {
+            self.rows.delete(key.to_key());
         }
     }
 
@@ -203,8 +227,10 @@ impl<'a> Transaction<'a> {
         credit: Account,
     ) -> Result<JournalNumber, Refusal> {
         let balances = balances_after(posting, &debit, &credit)?;
-        let slots =
-            (self.put_account(posting.debit, debit), self.put_account(posting.credit, credit));
+        let slots = TransferSlots {
+            debit: self.put_account(posting.debit, debit),
+            credit: self.put_account(posting.credit, credit),
+        };
         Ok(self.write_entry(posting, slots, balances))
     }
 
@@ -213,21 +239,23 @@ impl<'a> Transaction<'a> {
     pub(crate) fn book_between(
         &mut self,
         posting: &Posting,
-        (debit, credit): (AccountSlot, AccountSlot),
+        slots: TransferSlots,
     ) -> Result<JournalNumber, Refusal> {
-        let balances = balances_after(posting, self.account_at(debit), self.account_at(credit))?;
-        Ok(self.write_entry(posting, (debit, credit), balances))
+        let balances =
+            balances_after(posting, self.account_at(slots.debit), self.account_at(slots.credit))?;
+        Ok(self.write_entry(posting, slots, balances))
     }
 
     /// Writes the journal entry and both balances. All checks have passed.
     fn write_entry(
         &mut self,
         posting: &Posting,
-        (debit_slot, credit_slot): (AccountSlot, AccountSlot),
-        (debit_balance, credit_balance): (Fen, Fen),
+        slots: TransferSlots,
+        balances: Balances,
     ) -> JournalNumber {
         let Posting { key, debit, credit, money, code, memo, serial } = *posting;
-        let (number, at) = (self.state.last.next(), self.context.now);
+        let number = self.state.last.next();
+        let at = self.context.now;
         let entry = JournalEntry {
             key,
             debit,
@@ -237,14 +265,16 @@ impl<'a> Transaction<'a> {
             memo,
             serial,
             at,
-            debit_balance,
-            credit_balance,
+            debit_balance: balances.debit,
+            credit_balance: balances.credit,
         };
+
         self.state.last = number;
         self.state.update_sums(money.currency, debit, credit, money.amount);
-        let line = (number, entry.kind());
-        self.set_balance(debit, debit_slot, debit_balance, line);
-        self.set_balance(credit, credit_slot, credit_balance, line);
+        let line = StoredLine { number, kind: entry.kind() };
+        self.set_balance(debit, slots.debit, balances.debit, line);
+        self.set_balance(credit, slots.credit, balances.credit, line);
+
         let index = self.context.index;
         let page = self.cache.page.get_or_insert_with(|| OpenPage::new(index, number, at));
         let is_page_full = page.push(&entry);
@@ -263,6 +293,7 @@ impl<'a> Transaction<'a> {
     fn set_balance(&mut self, key: AccountKey, slot: AccountSlot, balance: Fen, line: StoredLine) {
         let Some(account) = self.accounts_mut().get_mut(slot) else { return };
         account.balance = balance;
+
         let full_row = account.customer_mut().and_then(|customer| customer.statement.push(line));
         if let (AccountKey::Customer(id), Some(row)) = (key, full_row) {
             self.put(rows::statement(id, row.first), row.value);
@@ -276,11 +307,11 @@ fn balances_after(
     posting: &Posting,
     debit: &Account,
     credit: &Account,
-) -> Result<(Fen, Fen), Refusal> {
-    Ok((
-        debit.balance_after_debit(posting.money.amount)?,
-        credit.balance_after_credit(posting.money.amount)?,
-    ))
+) -> Result<Balances, Refusal> {
+    Ok(Balances {
+        debit: debit.balance_after_debit(posting.money.amount)?,
+        credit: credit.balance_after_credit(posting.money.amount)?,
+    })
 }
 
 /// Decodes a row that the ledger itself wrote, and panics if the row is damaged. The result is

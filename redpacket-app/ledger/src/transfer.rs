@@ -19,23 +19,29 @@ pub(crate) const fn check_code(code: u16) -> Result<(), Refusal> {
 }
 
 impl Transaction<'_> {
+    /// Applies a top-up. [`ExternalTransfer`] lists the refusals.
     pub(crate) fn fund(&mut self, fund: &ExternalTransfer) -> OperationResult {
         let ExternalTransfer { id, account, money, memo } = *fund;
-        let (issue, credit) = (AccountKey::Issue(money.currency), AccountKey::Customer(account));
+        let issue = AccountKey::Issue(money.currency);
+        let credit = AccountKey::Customer(account);
         let posting = Posting::new(IdempotencyKey::Client(id), issue, credit, money);
         self.book_transfer(&Posting { memo, ..posting })
     }
 
+    /// Applies a withdrawal. [`ExternalTransfer`] lists the refusals.
     pub(crate) fn withdraw(&mut self, withdraw: &ExternalTransfer) -> OperationResult {
         let ExternalTransfer { id, account, money, memo } = *withdraw;
-        let (debit, issue) = (AccountKey::Customer(account), AccountKey::Issue(money.currency));
+        let debit = AccountKey::Customer(account);
+        let issue = AccountKey::Issue(money.currency);
         let posting = Posting::new(IdempotencyKey::Client(id), debit, issue, money);
         self.book_transfer(&Posting { memo, ..posting })
     }
 
+    /// Applies [`Transfer`], which lists the refusals.
     pub(crate) fn transfer(&mut self, transfer: &Transfer) -> OperationResult {
         let Transfer { id, debit, credit, money, code, memo } = *transfer;
-        let (debit, credit) = (AccountKey::Customer(debit), AccountKey::Customer(credit));
+        let debit = AccountKey::Customer(debit);
+        let credit = AccountKey::Customer(credit);
         let posting = Posting::new(IdempotencyKey::Client(id), debit, credit, money);
         self.book_transfer(&Posting { code, memo, ..posting })
     }
@@ -46,10 +52,12 @@ impl Transaction<'_> {
         if posting.debit == posting.credit {
             return Err(Refusal::SameAccount);
         }
-        let (debit, credit) = self.transfer_slots(posting.debit, posting.credit, money.currency)?;
-        self.account_at(debit).check_available(money.amount)?;
-        self.account_at(credit).check_max_balance(money.amount)?;
+
+        let slots = self.transfer_slots(posting.debit, posting.credit, money.currency)?;
+        self.account_at(slots.debit).check_available(money.amount)?;
+        self.account_at(slots.credit).check_max_balance(money.amount)?;
         check_code(posting.code)?;
-        self.book_between(posting, (debit, credit)).map(Effect::Booked)
+
+        self.book_between(posting, slots).map(Effect::Booked)
     }
 }

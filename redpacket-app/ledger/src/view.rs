@@ -74,20 +74,24 @@ impl<'a> LedgerView<'a> {
             }
             None => prefix_end(prefix.as_slice()),
         };
+
         let mut ids = Vec::new();
         self.rows.scan_back(prefix.as_slice(), &end, &mut |key, _| {
-            ids.extend(key.last_chunk().map(|id| OrderId(u128::from_be_bytes(*id))));
+            ids.extend(rows::last_order_id(key));
             ids.len() < limit.min(MAX_PAGE_ITEMS)
         })?;
+
         let mut orders = Vec::new();
         for id in ids.into_iter().take(limit) {
-            orders.extend(self.order(id)?.map(|order| (id, order)));
+            if let Some(order) = self.order(id)? {
+                orders.push((id, order));
+            }
         }
         Ok(orders)
     }
 
-    /// Up to `limit` refunds of an order (at most `MAX_PAGE_ITEMS`), from the journal entry `from` on. Each
-    /// has its journal entry, and the merchant's number for it.
+    /// Up to `limit` refunds of an order (at most `MAX_PAGE_ITEMS`), from the journal entry `from` on.
+    /// Each has its journal entry, and the merchant's number for it.
     pub fn refunds_of(
         &self,
         order: OrderId,
@@ -96,10 +100,12 @@ impl<'a> LedgerView<'a> {
     ) -> Result<Vec<(JournalNumber, Vec<u8>)>, LoadError> {
         let first = rows::order_refund(order, from);
         let end = prefix_end(rows::order_refunds(order).as_slice());
+
         let mut refunds = Vec::new();
         self.rows.scan(first.as_slice(), &end, &mut |key, number| {
-            let entry = key.last_chunk().map(|entry| JournalNumber(u64::from_be_bytes(*entry)));
-            refunds.extend(entry.map(|entry| (entry, number.to_vec())));
+            if let Some(entry) = key.last_chunk() {
+                refunds.push((JournalNumber(u64::from_be_bytes(*entry)), number.to_vec()));
+            }
             refunds.len() < limit.min(MAX_PAGE_ITEMS)
         })?;
         refunds.truncate(limit);
@@ -114,9 +120,9 @@ impl<'a> LedgerView<'a> {
     /// The result that is stored under an idempotency key. If money moved, the result has the
     /// number of the journal entry, which has the accounts and the amount.
     pub fn transfer(&self, key: IdempotencyKey) -> Result<Option<StoredResult>, LoadError> {
-        let (bucket, last_byte) = rows::bucket(key);
-        let Some(value) = self.rows.get(bucket.as_slice())? else { return Ok(None) };
-        buckets::find(&value, last_byte).map_err(|error| LoadError::row(bucket.as_slice(), error))
+        let rows::BucketKey { row, last_byte } = rows::bucket(key);
+        let Some(value) = self.rows.get(row.as_slice())? else { return Ok(None) };
+        buckets::find(&value, last_byte).map_err(|error| LoadError::row(row.as_slice(), error))
     }
 
     /// Whether this operation, with the same id and the same terms, has moved money.
@@ -214,11 +220,13 @@ impl<'a> LedgerView<'a> {
         Ok(item.obstacle(self.account(AccountKey::Customer(item.account))?.as_ref()))
     }
 
-    /// The account to which an operator has booked a suspense item, if it is not the one that the money was for.
+    /// The account to which an operator has booked a suspense item, if it is not the one that the money
+    /// was for.
     pub fn redirection(&self, item: JournalNumber) -> Result<Option<AccountId>, LoadError> {
         self.get(rows::redirection(item))
     }
 
+    /// Up to `limit` decoded rows with keys in `from..to`.
     fn page<K: Layout, V: Layout>(
         &self,
         from: &[u8],

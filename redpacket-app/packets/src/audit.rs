@@ -4,7 +4,7 @@
 //! Both pass each packet with its shares to the caller, for the comparison with the ledger.
 
 use redpacket_types::PacketId;
-use tercet_machine::{Layout, LoadError, RowSource, prefix_end};
+use tercet_machine::{Count as _, Layout, LoadError, RowSource, prefix_end};
 
 use crate::counts::PacketCounts;
 use crate::invariants::{self, ListedRows};
@@ -73,12 +73,14 @@ impl AuditReport {
         &mut self,
         packet: Option<PacketId>,
         is_satisfied: bool,
-        (invariant, what): (Invariant, &'static str),
+        invariant: Invariant,
+        what: &'static str,
     ) {
         if is_satisfied {
             return;
         }
-        self.violation_count = self.violation_count.saturating_add(1);
+
+        self.violation_count.increase(1);
         if self.violations.len() < MAX_VIOLATIONS {
             self.violations.push(InvariantViolation { packet, invariant, what });
         }
@@ -86,13 +88,17 @@ impl AuditReport {
 }
 
 /// Audits all rows of a shard, which must not change meanwhile.
+///
+/// Violations are returned in the report. Errors: the store fails, a row is damaged, or `visit` fails.
 pub fn audit(source: &dyn RowSource, visit: PacketVisitor<'_>) -> Result<AuditReport, LoadError> {
     let dropped = retention::dropped(source)?;
     let mut report = AuditReport { counts: dropped.counts, ..AuditReport::default() };
     let stored = read::counts(source)?;
+
     // What users have claimed in other sets outlives its receipts, so it cannot be recomputed.
     report.counts.imported = stored.imported;
     report.counts.imported_luckiest = stored.imported_luckiest;
+
     let luckiest = dropped.luckiest.saturating_add(stored.imported_luckiest);
     let mut listed = ListedRows { luckiest, recipients: 0 };
     visit_keys(source, &[rows::PACKET], &mut |id: PacketId| {
@@ -101,19 +107,23 @@ pub fn audit(source: &dyn RowSource, visit: PacketVisitor<'_>) -> Result<AuditRe
         check_packet(&mut report, source, &view)?;
         visit(&view)
     })?;
+
     visit_keys(source, &[rows::COPY], &mut |id| invariants::check_copy(&mut report, source, id))?;
     visit_keys(source, &[rows::RECEIPT], &mut |(id, user)| {
         invariants::check_receipt(&mut report, source, id, user)
     })?;
     invariants::check_users(&mut report, source)?;
     invariants::check_row_counts(&mut report, source, &dropped.counts, listed)?;
+
     let counts_match = stored == report.counts;
-    report.check(None, counts_match, (Invariant::Sums, "the stored counts differ from the rows"));
+    report.check(None, counts_match, Invariant::Sums, "the stored counts differ from the rows");
     Ok(report)
 }
 
 /// Audits the packets that are not settled, and those after the first `settled` ones. A
 /// settled packet never changes. The rows must not change meanwhile.
+///
+/// Errors: as for [`audit`].
 pub fn audit_since(
     source: &dyn RowSource,
     settled: u64,
@@ -121,46 +131,62 @@ pub fn audit_since(
     visit: PacketVisitor<'_>,
 ) -> Result<AuditReport, LoadError> {
     let mut report = AuditReport::default();
-    let mut check_if = |id, is_selected: &dyn Fn(&PacketView) -> bool| {
-        let view = read_packet(&mut report, source, id)?.filter(is_selected);
-        view.map_or(Ok(()), |view| {
-            check_packet(&mut report, source, &view)?;
-            visit(&view)
-        })
-    };
 
-    // These keys have a time or a number, and then the packet.
+    // The keys of these three indexes have a time or a number, and then the packet.
+    let live_index = [rows::EXPIRY];
     if live == LivePackets::All {
-        visit_keys(source, &[rows::EXPIRY], &mut |(_, id): (u64, PacketId)| {
-            check_if(id, &|_| true)
-        })?;
+        check_indexed_packets(&mut report, source, &live_index, visit)?;
     }
-    for from in [&[rows::REFUND][..], &rows::settled_after(settled)] {
-        visit_keys(source, from, &mut |(_, id): (u64, PacketId)| check_if(id, &|_| true))?;
-    }
+    check_indexed_packets(&mut report, source, &[rows::REFUND], visit)?;
+    check_indexed_packets(&mut report, source, &rows::settled_after(settled), visit)?;
 
-    // Any other packet is selected by its first uncredited share.
+    // Any other packet is checked at its first uncredited share, so that it is counted once.
     visit_keys(source, &[rows::UNCREDITED], &mut |(key, number): (ListCursor, u16)| {
-        check_if(key.packet, &|view| {
-            let first = (1..).zip(&view.shares).find(|(_, share)| !share.is_credited());
-            let was_read = match view.progress.phase {
-                PacketPhase::Live => live == LivePackets::All,
-                PacketPhase::RefundPending => true,
-                PacketPhase::SoldOut | PacketPhase::Refunded => false,
-            };
-            !was_read && first.is_some_and(|(first, _): (u16, _)| first == number)
-        })
+        let Some(view) = read_packet(&mut report, source, key.packet)? else { return Ok(()) };
+        let was_checked = match view.progress.phase {
+            PacketPhase::Live => live == LivePackets::All,
+            PacketPhase::RefundPending => true,
+            PacketPhase::SoldOut | PacketPhase::Refunded => false,
+        };
+        if was_checked || first_uncredited_share(&view) != Some(number) {
+            return Ok(());
+        }
+
+        check_packet(&mut report, source, &view)?;
+        visit(&view)
     })?;
 
     let stored = read::counts(source)?;
     if live == LivePackets::Uncredited {
+        // Not all live packets were read, so these two counts cannot be compared.
         report.counts.live = stored.live;
         report.counts.fen.left = stored.fen.left;
     }
+
     let counts_match = unsettled(&stored) == unsettled(&report.counts);
     let what = "the stored counts differ from the packets that are not settled";
-    report.check(None, counts_match, (Invariant::Sums, what));
+    report.check(None, counts_match, Invariant::Sums, what);
     Ok(AuditReport { counts: stored, ..report })
+}
+
+/// Checks each packet in an index, from the key `from` on.
+fn check_indexed_packets(
+    report: &mut AuditReport,
+    source: &dyn RowSource,
+    from: &[u8],
+    visit: PacketVisitor<'_>,
+) -> Result<(), LoadError> {
+    visit_keys(source, from, &mut |(_, id): (u64, PacketId)| {
+        let Some(view) = read_packet(report, source, id)? else { return Ok(()) };
+        check_packet(report, source, &view)?;
+        visit(&view)
+    })
+}
+
+/// The number of the first share that the ledger has not credited.
+fn first_uncredited_share(view: &PacketView) -> Option<u16> {
+    let (number, _) = (1..).zip(&view.shares).find(|(_, share)| !share.is_credited())?;
+    Some(number)
 }
 
 /// The numbers and amounts of what is not settled.
@@ -176,7 +202,7 @@ fn read_packet(
 ) -> Result<Option<PacketView>, LoadError> {
     let view = read::packet(source, id)?;
     let what = "the row of the packet or of its progress is missing";
-    report.check(Some(id), view.is_some(), (Invariant::Sums, what));
+    report.check(Some(id), view.is_some(), Invariant::Sums, what);
     Ok(view)
 }
 
@@ -198,17 +224,27 @@ fn visit_keys<K: Layout + Copy>(
     visit: &mut dyn FnMut(K) -> Result<(), LoadError>,
 ) -> Result<(), LoadError> {
     let tag = from.get(..1).unwrap_or_default();
-    let (mut from, end) = (from.to_vec(), prefix_end(tag));
+    let end = prefix_end(tag);
+    let mut from = from.to_vec();
+
     loop {
-        let range = (&*from, &*end);
-        let page =
-            rows::scan(source, range, ScanDirection::Forward, AUDIT_PAGE_PACKETS, |key, _| {
-                K::decode(key)
-            })?;
-        page.iter().copied().try_for_each(&mut *visit)?;
-        match page.last().filter(|_| page.len() == AUDIT_PAGE_PACKETS) {
-            Some(last) => from = rows::after(&[tag, &last.to_bytes()].concat()),
-            None => return Ok(()),
+        let page = rows::scan(
+            source,
+            &from,
+            &end,
+            ScanDirection::Forward,
+            AUDIT_PAGE_PACKETS,
+            |key, _| K::decode(key),
+        )?;
+        for key in &page {
+            visit(*key)?;
+        }
+
+        match page.last() {
+            Some(last) if page.len() == AUDIT_PAGE_PACKETS => {
+                from = rows::after(&[tag, &last.to_bytes()].concat());
+            }
+            _ => return Ok(()),
         }
     }
 }

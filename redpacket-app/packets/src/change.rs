@@ -1,4 +1,4 @@
-//! What the write of a row means to a phone.
+//! Maps a changed row to the data that a client has to read again, so that servers can notify clients.
 
 use bytes::Bytes;
 use redpacket_types::{ChatId, PacketId, UserId};
@@ -6,8 +6,8 @@ use tercet_machine::{Layout, Reader, TimestampMs};
 
 use crate::rows;
 
-/// Something that a phone shows, and that has to be read again. The order of the variants is that in
-/// which a phone must learn of them: what it may see comes first.
+/// Data that a client shows, and that has changed. Clients must be notified in the order of the
+/// variants: changes of what a user may see come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Change {
     /// A session of the user may have ended.
@@ -23,7 +23,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// The change that writes or deletes the row with this key, if a phone shows it.
+    /// The change that writes or deletes the row with this key, or `None` if no client shows that row.
     #[must_use]
     pub fn of_row(key: &[u8]) -> Option<Self> {
         let (tag, rest) = key.split_first()?;

@@ -1,9 +1,9 @@
 //! Chats, their members and their invitations. A chat's set stores them. Each other set
 //! with members has a copy of the chat, and the memberships of its own users.
 //!
-//! Memberships and invitations get increasing numbers from one counter of that shard. A packet
-//! is for the memberships up to the chat's newest. So a chat that reuses the id of
-//! a deleted one has none of its packets or invitations.
+//! Memberships and invitations get increasing numbers from one counter of that shard. A packet can
+//! be opened by the memberships up to the newest one at the time of sending. So a chat that reuses
+//! the id of a deleted chat inherits none of its packets or invitations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,22 +22,31 @@ use crate::rows;
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Chat {
     /// The member who may remove others and replace the invitation.
+    #[bilrost(1)]
     pub owner: UserId,
     /// When it was created.
+    #[bilrost(2)]
     pub created: TimestampMs,
     /// Number of members.
+    #[bilrost(3)]
     pub members: u32,
     /// The displayed name.
+    #[bilrost(4)]
     pub name: String,
     /// The number of its only invitation. Servers derive the invitation's secret code from it.
+    #[bilrost(5)]
     pub invitation: u64,
     /// When the invitation expires.
+    #[bilrost(6)]
     pub invitation_expires: TimestampMs,
     /// The number of the newest membership, which may have ended.
+    #[bilrost(7)]
     pub last_membership: u64,
     /// When that membership began.
+    #[bilrost(8)]
     pub last_joined: TimestampMs,
     /// The number of members in each set that has some.
+    #[bilrost(9)]
     pub sets: BTreeMap<SetId, u32>,
 }
 
@@ -58,14 +67,25 @@ impl Chat {
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct ChatMember {
     /// Its number. A user who joins again gets a new one.
+    #[bilrost(1)]
     pub membership: u64,
     /// When it began.
+    #[bilrost(2)]
     pub joined: TimestampMs,
     /// The user's displayed name.
+    #[bilrost(3)]
     pub name: String,
 }
 
 impl Tagged for ChatMember {}
+
+/// A user who has joined or left a chat.
+#[derive(Clone, Copy)]
+struct MemberChange {
+    user: UserId,
+    /// The number of the new membership, or `None` if the user has left.
+    membership: Option<u64>,
+}
 
 /// Creates a chat with its owner as first member. Refuses: `AlreadyExists` (with another owner or
 /// name), `UserUnknown`.
@@ -73,14 +93,17 @@ pub(crate) fn create(
     context: &mut CommandContext<'_>,
     id: ChatId,
     name: String,
-    (owner, owner_name): (UserId, String),
+    owner: UserId,
+    owner_name: String,
 ) -> Result<Reply, Refusal> {
     if let Ok(existing) = get(context, id) {
         let is_same = existing.owner == owner && existing.name == name;
         return if is_same { Ok(Reply::Done) } else { Err(Refusal::AlreadyExists) };
     }
     check_user(context, id, owner)?;
-    let (created, invitation) = (context.now(), next_number(context));
+
+    let created = context.now();
+    let invitation = next_number(context);
     let invitation_expires = created.plus(INVITATION_LIFETIME_MS);
     let chat = Chat {
         owner,
@@ -93,8 +116,9 @@ pub(crate) fn create(
         last_joined: created,
         sets: BTreeMap::new(),
     };
+
     add_member(context, id, chat, owner, owner_name);
-    context.counts.chats = context.counts.chats.saturating_add(1);
+    context.counts.chats.increase(1);
     Ok(Reply::Done)
 }
 
@@ -102,7 +126,8 @@ pub(crate) fn create(
 pub(crate) fn join(
     context: &mut CommandContext<'_>,
     id: ChatId,
-    (user, name): (UserId, String),
+    user: UserId,
+    name: String,
     invitation: u64,
 ) -> Result<Reply, Refusal> {
     check_user(context, id, user)?;
@@ -110,12 +135,14 @@ pub(crate) fn join(
     if is_member(context, id, user) {
         return Ok(Reply::Done);
     }
+
     if invitation != chat.invitation || chat.invitation_expires <= context.now() {
         return Err(Refusal::InvitationInvalid);
     }
     if chat.members >= MAX_CHAT_MEMBERS {
         return Err(Refusal::ChatFull);
     }
+
     add_member(context, id, chat, user, name);
     Ok(Reply::Done)
 }
@@ -131,10 +158,12 @@ pub(crate) fn leave(
     if !is_member(context, id, user) {
         return Ok(Reply::Done);
     }
+
     if chat.owner == user && chat.members > 1 {
         let successor = successor.filter(|next| *next != user && is_member(context, id, *next));
         chat.owner = successor.ok_or(Refusal::SuccessorNeeded)?;
     }
+
     delete_member(context, id, chat, user);
     Ok(Reply::Done)
 }
@@ -151,6 +180,7 @@ pub(crate) fn remove(
     if user == owner {
         return Err(Refusal::SuccessorNeeded);
     }
+
     chat.invitation = next_number(context);
     delete_member(context, id, chat, user);
     Ok(Reply::Done)
@@ -173,14 +203,20 @@ fn get(context: &CommandContext<'_>, id: ChatId) -> Result<Chat, Refusal> {
     rows::get(context.rows, &rows::chat(id)).ok_or(Refusal::ChatUnknown)
 }
 
+/// Refuses: `ChatUnknown`, `NotOwner`.
 fn get_owned(context: &CommandContext<'_>, id: ChatId, owner: UserId) -> Result<Chat, Refusal> {
-    Some(get(context, id)?).filter(|chat| chat.owner == owner).ok_or(Refusal::NotOwner)
+    let chat = get(context, id)?;
+    if chat.owner != owner {
+        return Err(Refusal::NotOwner);
+    }
+    Ok(chat)
 }
 
 fn is_member(context: &CommandContext<'_>, chat: ChatId, user: UserId) -> bool {
     context.rows.get(&rows::member(chat, user)).is_some()
 }
 
+/// Takes the number for a new membership or invitation from the shard's counter.
 fn next_number(context: &mut CommandContext<'_>) -> u64 {
     let last: u64 = rows::get(context.rows, &rows::chat_counter()).unwrap_or_default();
     let number = last.saturating_add(1);
@@ -201,47 +237,49 @@ fn add_member(
     name: String,
 ) {
     let member = ChatMember { membership: next_number(context), joined: context.now(), name };
-    (chat.last_membership, chat.last_joined) = (member.membership, member.joined);
-    chat.members = chat.members.saturating_add(1);
-    let in_set = chat.sets.entry(user.set()).or_default();
-    *in_set = in_set.saturating_add(1);
+    chat.last_membership = member.membership;
+    chat.last_joined = member.joined;
+    chat.members.increase(1);
+    chat.sets.entry(user.set()).or_default().increase(1);
+
     context.rows.put(rows::member(id, user), member.to_bytes());
-    put(context, id, &chat, Some((user, Some(member.membership))));
+    put(context, id, &chat, Some(MemberChange { user, membership: Some(member.membership) }));
 }
 
 fn delete_member(context: &mut CommandContext<'_>, id: ChatId, mut chat: Chat, user: UserId) {
     if !is_member(context, id, user) {
         return put(context, id, &chat, None);
     }
+
     chat.members.decrease(1);
     chat.sets.entry(user.set()).and_modify(|in_set| in_set.decrease(1));
     chat.sets.retain(|_, in_set| *in_set > 0);
+
     context.rows.delete(rows::member(id, user));
-    put(context, id, &chat, Some((user, None)));
+    put(context, id, &chat, Some(MemberChange { user, membership: None }));
 }
 
-/// Stores a chat, or deletes it if nobody is left, and tells the sets of its members. `change` is
-/// the user who has joined or left, with the new membership.
-fn put(
-    context: &mut CommandContext<'_>,
-    id: ChatId,
-    chat: &Chat,
-    change: Option<(UserId, Option<u64>)>,
-) {
+/// Stores a chat, or deletes it if nobody is left, and notifies the sets of its members.
+fn put(context: &mut CommandContext<'_>, id: ChatId, chat: &Chat, change: Option<MemberChange>) {
     if chat.members == 0 {
         context.rows.delete(rows::chat(id));
         context.counts.chats.decrease(1);
     } else {
         context.rows.put(rows::chat(id), chat.to_bytes());
     }
-    let changed_set = change.map(|(user, _)| user.set());
+
+    // The set of a user who has left is notified even if it has no other members.
+    let changed_set = change.map(|change| change.user.set());
     let sets: BTreeSet<SetId> = chat.sets.keys().copied().chain(changed_set).collect();
     for set in sets {
-        let (user, membership) = change.filter(|(user, _)| user.set() == set).unzip();
-        let membership = membership.flatten();
+        let (user, membership) = match change {
+            Some(change) if change.user.set() == set => (Some(change.user), change.membership),
+            _ => (None, None),
+        };
+
         if set != id.set() {
-            let chat = chat.sets.contains_key(&set).then(|| chat.clone());
-            Notice::Chat { id, chat, user, membership }.post(context, set);
+            let copy = if chat.sets.contains_key(&set) { Some(chat.clone()) } else { None };
+            Notice::Chat { id, chat: copy, user, membership }.post(context, set);
         } else if let Some(user) = user {
             set_membership(context, id, user, membership);
         }

@@ -16,7 +16,7 @@
 
 use bytes::Bytes;
 use redpacket_types::{AccountId, Fen, PacketId, TransferId, UserId, credit_id};
-use tercet_machine::{Layout, Tagged, TimestampMs};
+use tercet_machine::{Count as _, Layout, Tagged, TimestampMs};
 
 use crate::command::Reply;
 use crate::machine::CommandContext;
@@ -30,10 +30,13 @@ use crate::rows;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Claim {
     /// The number of the share, from 1.
+    #[bilrost(1)]
     pub share: u16,
     /// The amount.
+    #[bilrost(2)]
     pub fen: Fen,
     /// When the share was claimed.
+    #[bilrost(3)]
     pub claimed: TimestampMs,
 }
 
@@ -73,16 +76,22 @@ impl CreditState {
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Share {
     /// The user with this share.
+    #[bilrost(1)]
     pub user: UserId,
     /// The amount.
+    #[bilrost(2)]
     pub fen: Fen,
     /// When it was claimed.
+    #[bilrost(3)]
     pub claimed: TimestampMs,
     /// The state of the credit.
+    #[bilrost(4)]
     pub state: CreditState,
     /// When the state was last set.
+    #[bilrost(5)]
     pub since: TimestampMs,
     /// The user's displayed name.
+    #[bilrost(6)]
     pub name: String,
 }
 
@@ -106,17 +115,23 @@ impl Share {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Credit {
     /// The packet. Its escrow account is debited.
+    #[bilrost(1)]
     pub packet: PacketId,
     /// The number of the share.
+    #[bilrost(2)]
     pub share: u16,
     /// The amount.
+    #[bilrost(3)]
     pub fen: Fen,
     /// When the share was claimed.
+    #[bilrost(4)]
     pub claimed: TimestampMs,
     /// The account that paid for the packet. The packet's escrow account is in the same ledger
     /// shard.
+    #[bilrost(5)]
     pub payer: AccountId,
     /// The user with this share.
+    #[bilrost(6)]
     pub user: UserId,
 }
 
@@ -137,15 +152,20 @@ impl Credit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Refund {
     /// The packet. Its escrow account is debited.
+    #[bilrost(1)]
     pub packet: PacketId,
     /// The account that is credited.
+    #[bilrost(2)]
     pub payer: AccountId,
     /// The amount.
+    #[bilrost(3)]
     pub fen: Fen,
     /// When the packet was closed.
+    #[bilrost(4)]
     pub ended: TimestampMs,
     /// True if the payment is undone as a whole, because the packet that it paid for was never
     /// created. False for the refund of an expired packet.
+    #[bilrost(5)]
     pub is_undone: bool,
 }
 
@@ -167,6 +187,7 @@ pub(crate) fn mark_credited(
     set_state(context, id, number, CreditState::after_booking)
 }
 
+/// Changes the state of a share that is not credited yet, and restarts its wait.
 fn set_state(
     context: &mut CommandContext<'_>,
     id: PacketId,
@@ -179,12 +200,14 @@ fn set_state(
         return Ok(Reply::Done);
     }
     let mut progress = read_progress(context, id)?;
+
     context.rows.delete(rows::uncredited(share.since, id, number));
     share.state = next_state(share.state);
     share.since = context.now();
+
     if share.is_credited() {
         context.counts.credit(&share);
-        progress.credited = progress.credited.saturating_add(1);
+        progress.credited.increase(1);
         put_progress(context, id, progress);
     } else {
         context.rows.put(rows::uncredited(share.since, id, number), Bytes::new());

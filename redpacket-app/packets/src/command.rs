@@ -1,10 +1,13 @@
 //! Commands, their replies, and the rows that each command may read.
 //!
 //! Every command can be repeated: a duplicate changes nothing and gets the first reply. There are
-//! five exceptions. The reply of a `Tick` lists only the packets that this command closed. Each
-//! `MarkQueued` postpones the next retry of its credit. A `PutLogin` is refused once the login has
-//! been replaced again. A command for a packet is refused once the packet has been dropped.
-//! Each `RemoveFromChat` and `ReplaceInvitation` replaces the invitation.
+//! five exceptions:
+//!
+//! - The reply of a `Tick` lists only the packets that this command closed.
+//! - Each `MarkQueued` postpones the next retry of its credit.
+//! - A `PutLogin` is refused once the login has been replaced again.
+//! - A command for a packet is refused once the packet has been dropped.
+//! - Each `RemoveFromChat` and `ReplaceInvitation` replaces the invitation.
 
 use redpacket_types::{AccountId, ChatId, Fen, OrderId, PacketId, UserId};
 use tercet_machine::{Key, Tagged, TimestampMs};
@@ -20,15 +23,20 @@ use crate::rows;
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct OpenPacket {
     /// The packet.
+    #[bilrost(1)]
     pub packet: PacketId,
     /// The user opening it.
+    #[bilrost(2)]
     pub user: UserId,
     /// The user's [`crate::ChatMember::membership`] in the packet's chat, which the server has read
     /// in the user's home.
+    #[bilrost(3)]
     pub membership: Option<u64>,
     /// The hash of the passphrase that the user entered.
+    #[bilrost(4)]
     pub passphrase: Option<PacketPassphraseHash>,
     /// The user's displayed name.
+    #[bilrost(5)]
     pub name: String,
 }
 
@@ -36,14 +44,19 @@ pub struct OpenPacket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct OrphanedPayment {
     /// The payment.
+    #[bilrost(1)]
     pub order: OrderId,
     /// The sender of the packet.
+    #[bilrost(2)]
     pub sender: UserId,
     /// The account that paid and will be refunded.
+    #[bilrost(3)]
     pub payer: AccountId,
     /// The amount.
+    #[bilrost(4)]
     pub total: Fen,
     /// As in [`Command::CreatePacket`].
+    #[bilrost(5)]
     pub fence: u64,
 }
 
@@ -55,29 +68,36 @@ impl OrphanedPayment {
     }
 }
 
-/// A command to a shard of packets. Servers check that a user of another set exists. The
-/// "Refuses" lists name variants of [`Refusal`].
-/// Those of [`Command::check_sizes`] come first.
+/// A command to a shard of packets. The shard can check only its own users, so servers check that a
+/// user of another set exists.
+///
+/// The "Refuses" lists name variants of [`Refusal`]. Those of [`Command::check_sizes`] come first.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum Command {
     /// Registers a user. Refuses: `AlreadyExists`.
     #[bilrost(tag(1), message)]
     RegisterUser {
         /// The user.
+        #[bilrost(1)]
         user: UserId,
         /// The displayed name.
+        #[bilrost(2)]
         name: String,
     },
     /// Creates a chat with its owner as first member. Refuses: `AlreadyExists`, `UserUnknown`.
     #[bilrost(tag(2), message)]
     CreateChat {
         /// The chat.
+        #[bilrost(1)]
         chat: ChatId,
         /// The first member.
+        #[bilrost(2)]
         owner: UserId,
         /// The displayed name.
+        #[bilrost(3)]
         name: String,
         /// The owner's displayed name.
+        #[bilrost(4)]
         owner_name: String,
     },
     /// Adds a user to a chat. Refuses: `UserUnknown`, `ChatUnknown`, `InvitationInvalid`,
@@ -85,12 +105,16 @@ pub enum Command {
     #[bilrost(tag(3), message)]
     JoinChat {
         /// The chat.
+        #[bilrost(1)]
         chat: ChatId,
         /// The user.
+        #[bilrost(2)]
         user: UserId,
         /// The [`crate::Chat::invitation`] whose code the user has shown.
+        #[bilrost(3)]
         invitation: u64,
         /// The user's displayed name.
+        #[bilrost(4)]
         name: String,
     },
     /// Creates a packet after it was paid for. Refuses: `AlreadyExists`, `CreationTooLate`; the
@@ -98,13 +122,17 @@ pub enum Command {
     #[bilrost(tag(4), message)]
     CreatePacket {
         /// The packet.
+        #[bilrost(1)]
         packet: PacketId,
         /// The terms of the packet.
+        #[bilrost(2)]
         terms: Box<PacketTerms>,
         /// The number of packets that the shard had created before the server saw money in the
         /// packet's escrow. See [`crate::retention`].
+        #[bilrost(3)]
         fence: u64,
         /// The members of its chat when it was paid for. Not used for a direct packet.
+        #[bilrost(4)]
         audience: Audience,
     },
     /// Claims a share of the packet's money. A user that already has a share gets it again.
@@ -117,36 +145,44 @@ pub enum Command {
     #[bilrost(tag(6), message)]
     MarkQueued {
         /// The packet.
+        #[bilrost(1)]
         packet: PacketId,
         /// The number of the share.
+        #[bilrost(2)]
         share: u16,
     },
     /// Marks that the ledger has booked the credit of a share. Refuses: `ClaimUnknown`.
     #[bilrost(tag(7), message)]
     MarkCredited {
         /// The packet.
+        #[bilrost(1)]
         packet: PacketId,
         /// The number of the share.
+        #[bilrost(2)]
         share: u16,
     },
     /// Marks that the ledger has booked the refund. Refuses: `PacketUnknown`, `NothingToRefund`.
     #[bilrost(tag(8), message)]
     MarkRefunded {
         /// The packet.
+        #[bilrost(1)]
         packet: PacketId,
     },
     /// Drops the listed packets that are settled.
     #[bilrost(tag(9), message)]
     DropPackets {
         /// The packets.
+        #[bilrost(1)]
         packets: Vec<SettledPacket>,
         /// See [`crate::retention::DroppedPackets::audited`].
+        #[bilrost(2)]
         audited: u64,
     },
     /// Closes the listed packets that have expired.
     #[bilrost(tag(10), message)]
     Tick {
         /// The packets.
+        #[bilrost(1)]
         packets: Vec<PacketId>,
     },
     /// Creates a closed packet for a payment that has none, so that the payment is refunded. An
@@ -158,18 +194,23 @@ pub enum Command {
     #[bilrost(tag(12), message)]
     PutLogin {
         /// The user.
+        #[bilrost(1)]
         user: UserId,
         /// The login.
+        #[bilrost(2)]
         login: Box<Login>,
     },
     /// Ends a user's own membership. Refuses: `SuccessorNeeded`.
     #[bilrost(tag(13), message)]
     LeaveChat {
         /// The chat.
+        #[bilrost(1)]
         chat: ChatId,
         /// The user.
+        #[bilrost(2)]
         user: UserId,
         /// The member who becomes the owner, if the user is the owner.
+        #[bilrost(3)]
         successor: Option<UserId>,
     },
     /// Removes a member and replaces the invitation, which keeps its expiry. Refuses:
@@ -177,27 +218,34 @@ pub enum Command {
     #[bilrost(tag(14), message)]
     RemoveFromChat {
         /// The chat.
+        #[bilrost(1)]
         chat: ChatId,
         /// The caller.
+        #[bilrost(2)]
         owner: UserId,
         /// The member.
+        #[bilrost(3)]
         user: UserId,
     },
     /// Replaces the invitation of a chat. Refuses: `ChatUnknown`, `NotOwner`.
     #[bilrost(tag(15), message)]
     ReplaceInvitation {
         /// The chat.
+        #[bilrost(1)]
         chat: ChatId,
         /// The caller.
+        #[bilrost(2)]
         owner: UserId,
     },
-    /// Ends and drops a packet about which the ledger disagrees after a recovery, unless it has more
-    /// claims by now. A read-only shard accepts only this command.
+    /// Ends and drops a packet about which the ledger disagrees after a recovery. Does not drop it if
+    /// more shares were claimed in the meantime. A read-only shard accepts only this command.
     #[bilrost(tag(16), message)]
     VoidPacket {
         /// The packet, or `None` if this shard has none.
+        #[bilrost(1)]
         packet: Option<SettledPacket>,
         /// Replaces [`crate::retention::DroppedPackets::audited`], even if it is lower.
+        #[bilrost(2)]
         audited: u64,
     },
 }
@@ -211,6 +259,7 @@ impl Command {
         if self.check_sizes().is_err() {
             return;
         }
+
         match self {
             Self::RegisterUser { user, .. } => keys.push(rows::user(*user)),
             Self::CreateChat { chat, owner, .. } => {
@@ -289,8 +338,10 @@ pub enum Reply {
     #[bilrost(tag(2), message)]
     Created {
         /// When it was created.
+        #[bilrost(1)]
         created: TimestampMs,
         /// When it expires.
+        #[bilrost(2)]
         expires: TimestampMs,
     },
     /// The user has this share.

@@ -39,6 +39,7 @@ impl Tagged for OrderPacket {}
 /// `ShareBelowOneFen`, `ShareAboveLimit`, `BadTotal`, `BadLifetime`, `SenderIsRecipient`.
 pub fn check_terms(terms: &PacketTerms) -> Result<(), Refusal> {
     terms.check_sizes()?;
+
     let has_valid_shares = match &terms.kind {
         PacketType::Direct { .. } => terms.shares == 1,
         PacketType::Exclusive { users, .. } => {
@@ -52,6 +53,7 @@ pub fn check_terms(terms: &PacketTerms) -> Result<(), Refusal> {
     if terms.shares > MAX_SHARES {
         return Err(Refusal::TooManyShares);
     }
+
     check_total(terms.total, terms.shares, terms.kind.is_lucky())?;
     if !(MIN_LIFETIME_MS..=MAX_LIFETIME_MS).contains(&terms.lifetime_ms) {
         return Err(Refusal::BadLifetime);
@@ -62,6 +64,7 @@ pub fn check_terms(terms: &PacketTerms) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// Checks that `total` can be divided into `shares` valid shares.
 fn check_total(total: Fen, shares: u16, is_lucky: bool) -> Result<(), Refusal> {
     let count = i64::from(shares);
     if total.0 < count.saturating_mul(MIN_SHARE_FEN) {
@@ -93,10 +96,12 @@ pub(crate) fn create(
     if context.rows.get(&rows::order(terms.order)).is_some() {
         return Err(Refusal::AlreadyExists);
     }
+
     check_fence(context, fence)?;
     check_terms(&terms)?;
     let sender =
         rows::get::<User>(context.rows, &rows::user(terms.sender)).ok_or(Refusal::UserUnknown)?;
+
     if let PacketType::Direct { recipient } = terms.kind {
         if recipient.set() == id.set() {
             context.check_user(recipient)?;
@@ -104,6 +109,7 @@ pub(crate) fn create(
         audience = Audience { last_membership: 0, sets: [recipient.set()].into() };
     }
     audience.sets.remove(&id.set());
+
     Ok(created_reply(&insert_packet(context, id, terms, sender, audience)))
 }
 
@@ -116,10 +122,12 @@ fn insert_packet(
     audience: Audience,
 ) -> Packet {
     context.counts.create(terms.total);
-    let (number, sender_name) = (context.counts.packets, sender.name.clone());
+    let number = context.counts.packets;
+    let sender_name = sender.name.clone();
     let packet = Packet { created: context.now(), terms, number, audience, sender_name };
     let terms = &packet.terms;
     sender.count_sent(terms.total, context.now());
+
     let rows = &mut *context.rows;
     rows.put(rows::user(terms.sender), sender.to_bytes());
     rows.put(rows::order(terms.order), OrderPacket(id).to_bytes());
@@ -130,12 +138,17 @@ fn insert_packet(
     if packet.is_listed_in(id.set()) {
         rows.put(rows::recipient_list_entry(&packet, id), Bytes::new());
     }
+
+    // Each other set with recipients gets a copy.
     let Audience { last_membership, sets } = &packet.audience;
     if !sets.is_empty() {
         let audience = Audience { last_membership: *last_membership, sets: BTreeSet::new() };
         let notice = Notice::Sent { id, packet: Box::new(Packet { audience, ..packet.clone() }) };
-        sets.iter().for_each(|set| notice.post(context, *set));
+        for set in sets {
+            notice.post(context, *set);
+        }
     }
+
     packet
 }
 
@@ -152,7 +165,9 @@ pub(crate) fn refund_orphaned_payment(
     context: &mut CommandContext<'_>,
     payment: &OrphanedPayment,
 ) -> Result<Reply, Refusal> {
-    let (OrphanedPayment { order, sender, payer, total, fence }, id) = (*payment, payment.packet());
+    let OrphanedPayment { order, sender, payer, total, fence } = *payment;
+    let id = payment.packet();
+
     if let Some(existing) = rows::get::<Packet>(context.rows, &rows::packet(id)) {
         let is_same = existing.terms.payer == payer;
         return if is_same { Ok(created_reply(&existing)) } else { Err(Refusal::AlreadyExists) };
@@ -161,6 +176,7 @@ pub(crate) fn refund_orphaned_payment(
         return Err(Refusal::AlreadyExists);
     }
     check_fence(context, fence)?;
+
     if total.0 < MIN_SHARE_FEN {
         return Err(Refusal::ShareBelowOneFen);
     }
@@ -168,6 +184,7 @@ pub(crate) fn refund_orphaned_payment(
         return Err(Refusal::ShareAboveLimit);
     }
     let user = rows::get::<User>(context.rows, &rows::user(sender)).ok_or(Refusal::UserUnknown)?;
+
     let terms = PacketTerms {
         order,
         reference: redpacket_types::OrderId::default(),
@@ -182,6 +199,7 @@ pub(crate) fn refund_orphaned_payment(
         // A lifetime of zero marks the packet as orphaned: see `PacketTerms::is_orphaned`.
         lifetime_ms: 0,
     };
+
     let packet = insert_packet(context, id, terms, user, Audience::default());
     close(context, id, &packet, &mut PacketProgress::new(total));
     Ok(created_reply(&packet))

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use redpacket_types::{SetId, UserId};
-use tercet_machine::{Context, Key, Layout as _, LoadError, Machine, RowSource, Rows, Tagged};
+use tercet_machine::{
+    Context, Count as _, Key, Layout as _, LoadError, Machine, RowSource, Rows, Tagged,
+};
 
 use crate::limits::{MAX_NAME_BYTES, MAX_WRAPPED_KEY_BYTES};
 use crate::rows;
@@ -20,26 +22,31 @@ const COUNTS: [u8; 1] = [0x11];
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct ClaimUsername {
     /// The username.
+    #[bilrost(1)]
     pub username: String,
     /// The user.
+    #[bilrost(2)]
     pub user: UserId,
 }
 
 /// A command. Each can be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum DirectoryCommand {
-    /// The reply names the owner.
+    /// Claims a username. The reply has the user who owns it afterwards.
     #[bilrost(1)]
     ClaimUsername(ClaimUsername),
-    /// Replaces the encrypted data key, if the stored one is `previous`. The reply names nobody.
+    /// Replaces the encrypted data key, if the stored one is `previous`. The reply is empty.
     #[bilrost(tag(2), message)]
     StoreKey {
         /// Empty for the first key.
+        #[bilrost(1)]
         previous: Bytes,
         /// It is ignored if it is empty or too long.
+        #[bilrost(2)]
         wrapped: Bytes,
     },
 }
+
 tercet_machine::tagged_enum!(DirectoryCommand::StoreKey { previous, wrapped });
 impl Tagged for DirectoryCommand {}
 
@@ -47,16 +54,21 @@ impl Tagged for DirectoryCommand {}
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct UsernameOwner {
     /// The owner. It never changes. It is `None` for a username that is empty or too long.
+    #[bilrost(1)]
     pub user: Option<UserId>,
 }
+
 impl Tagged for UsernameOwner {}
 
 /// The directory. Only the counts and the key are in memory.
 #[derive(Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct DirectoryMachine {
+    #[bilrost(1)]
     usernames: BTreeMap<SetId, u64>,
+    #[bilrost(2)]
     wrapped_key: Bytes,
 }
+
 impl Tagged for DirectoryMachine {}
 
 impl DirectoryMachine {
@@ -77,10 +89,10 @@ impl DirectoryMachine {
         if let Some(owner) = rows::get(rows, &key) {
             return owner;
         }
+
         let owner = UsernameOwner { user: Some(claim.user) };
         rows.put(key, owner.to_bytes());
-        let count = self.usernames.entry(claim.user.set()).or_default();
-        *count = count.saturating_add(1);
+        self.usernames.entry(claim.user.set()).or_default().increase(1);
         rows.put(Key::from_static(&COUNTS), self.to_bytes());
         owner
     }
@@ -88,11 +100,13 @@ impl DirectoryMachine {
 
 /// Returns `None` for a username that cannot be stored.
 fn key(username: &str) -> Option<Key> {
-    let is_valid = (1..=MAX_NAME_BYTES).contains(&username.len());
-    is_valid.then(|| [&[USERNAME], username.as_bytes()].concat().into())
+    if username.is_empty() || username.len() > MAX_NAME_BYTES {
+        return None;
+    }
+    Some([&[USERNAME], username.as_bytes()].concat().into())
 }
 
-/// The user with this username.
+/// The user with this username. Errors: the store fails, or the row is damaged.
 pub fn user_named(source: &dyn RowSource, username: &str) -> Result<Option<UserId>, LoadError> {
     let Some(key) = key(username) else { return Ok(None) };
     Ok(rows::read::<UsernameOwner>(source, &key)?.and_then(|owner| owner.user))
@@ -117,9 +131,8 @@ impl Machine for DirectoryMachine {
         match command {
             DirectoryCommand::ClaimUsername(claim) => self.claim(&claim, rows),
             DirectoryCommand::StoreKey { previous, wrapped } => {
-                if previous == self.wrapped_key
-                    && (1..=MAX_WRAPPED_KEY_BYTES).contains(&wrapped.len())
-                {
+                let has_valid_size = (1..=MAX_WRAPPED_KEY_BYTES).contains(&wrapped.len());
+                if previous == self.wrapped_key && has_valid_size {
                     self.wrapped_key = wrapped;
                     rows.put(Key::from_static(&COUNTS), self.to_bytes());
                 }

@@ -27,6 +27,7 @@ impl SplitMix {
             Some(highest_bit) => u64::MAX >> 63_u32.saturating_sub(highest_bit),
             None => 0,
         };
+
         loop {
             let number = self.next() & mask;
             if number <= max {
@@ -51,11 +52,14 @@ pub fn bounds(left: Fen, shares: u16) -> (Fen, Fen) {
     if later_shares == 0 {
         return (left, left);
     }
-    let min = left.0.saturating_sub(later_shares.saturating_mul(MAX_SHARE_FEN)).max(MIN_SHARE_FEN);
+
+    // The later shares must be able to take all that is left, and each needs the minimum.
+    let max_for_later = later_shares.saturating_mul(MAX_SHARE_FEN);
+    let min_for_later = later_shares.saturating_mul(MIN_SHARE_FEN);
     let twice_mean = left.0.saturating_mul(2).checked_div(count).unwrap_or(left.0);
-    let max = twice_mean
-        .min(left.0.saturating_sub(later_shares.saturating_mul(MIN_SHARE_FEN)))
-        .min(MAX_SHARE_FEN);
+
+    let min = left.0.saturating_sub(max_for_later).max(MIN_SHARE_FEN);
+    let max = twice_mean.min(left.0.saturating_sub(min_for_later)).min(MAX_SHARE_FEN);
     (Fen(min), Fen(max))
 }
 
@@ -66,6 +70,7 @@ pub fn draw_lucky(left: Fen, shares: u16, seed: u64) -> Fen {
     let (min, max) = bounds(left, shares);
     let max_extra = u64::try_from(max.minus(min).0);
     assert!(max_extra.is_ok(), "{left} cannot be divided into {shares} shares");
+
     let extra = i64::try_from(SplitMix(seed).up_to(max_extra.unwrap_or(0)));
     min.plus(Fen(extra.unwrap_or(0)))
 }

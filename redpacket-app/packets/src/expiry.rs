@@ -57,16 +57,17 @@ pub(crate) fn due(
     let from = rows::from_time(rows::EXPIRY, TimestampMs(0));
     let to = rows::from_time(rows::EXPIRY, now.plus(1));
     let packets =
-        rows::scan(source, (&from, &to), ScanDirection::Forward, MAX_TICK_PACKETS, |key, _| {
+        rows::scan(source, &from, &to, ScanDirection::Forward, MAX_TICK_PACKETS, |key, _| {
             TimestampMs::decode(key)?;
             PacketId::decode(key)
         });
+
     match packets {
         Ok(packets) if packets.is_empty() => Ok(None),
         Ok(packets) => Ok(Some(Command::Tick { packets })),
         Err(LoadError::Store(failure)) => Err(failure),
         Err(error @ (LoadError::Row { .. } | LoadError::Newer { .. })) => {
-            Err(StoreFailure(error.to_string()))
+            Err(StoreFailure::new(error.to_string()))
         }
     }
 }
@@ -87,12 +88,14 @@ pub(crate) fn close(
 ) -> Refund {
     progress.close(context.now());
     context.counts.close(progress.refund);
+
     context.rows.put(rows::progress(id), progress.to_bytes());
     context.rows.put(rows::timed(rows::REFUND, progress.ended, id), Bytes::new());
     record_end(context, id, packet, progress);
     refund_of(id, packet, progress)
 }
 
+/// Refuses: `PacketUnknown`.
 pub(crate) fn read_packet(
     context: &CommandContext<'_>,
     id: PacketId,

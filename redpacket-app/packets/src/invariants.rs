@@ -1,8 +1,10 @@
 //! The checks of an audit (see `audit.rs`). They compute the stored sums, lists and indexes again
 //! from the rows of packets and shares, and report each difference.
+//!
+//! The rows may be damaged, so arithmetic on stored counts saturates.
 
 use redpacket_types::{Fen, PacketId, UserId};
-use tercet_machine::{DecodeError, Key, Layout, LoadError, RowSource, prefix_end};
+use tercet_machine::{Count as _, DecodeError, Key, Layout, LoadError, RowSource, prefix_end};
 
 use crate::audit::{AuditReport, Invariant};
 use crate::chat::{Chat, ChatMember};
@@ -19,15 +21,19 @@ use crate::user::{User, YearTotals, year_of};
 
 /// Checks a packet, its progress and its shares.
 pub(crate) fn check_packet(report: &mut AuditReport, view: &PacketView) {
-    let (terms, progress, shares) = (&view.packet.terms, &view.progress, &view.shares);
+    let PacketView { packet, progress, shares, .. } = view;
+    let terms = &packet.terms;
     let claimed: Fen = shares.iter().map(|share| share.fen).sum();
     let first_amount = shares.first().map(|share| share.fen);
-    let (has_left, has_refund) = (progress.left > Fen::ZERO, progress.refund > Fen::ZERO);
+
+    let has_left = progress.left > Fen::ZERO;
+    let has_refund = progress.refund > Fen::ZERO;
     let is_valid_phase = match progress.phase {
         PacketPhase::Live => has_left && !has_refund && progress.taken < terms.shares,
         PacketPhase::SoldOut => !has_left && !has_refund && progress.taken == terms.shares,
         PacketPhase::RefundPending | PacketPhase::Refunded => !has_left && has_refund,
     };
+
     let checks = [
         (
             claimed.plus(progress.left).plus(progress.refund) == terms.total,
@@ -57,18 +63,16 @@ pub(crate) fn check_packet(report: &mut AuditReport, view: &PacketView) {
         ),
         (is_valid_phase, "the phase does not match the unclaimed and refunded amounts"),
         (
-            shares.iter().all(|share| share.claimed < view.packet.expires()),
+            shares.iter().all(|share| share.claimed < packet.expires()),
             "a share was claimed after the expiry",
         ),
     ];
     for (is_satisfied, what) in checks {
-        report.check(Some(view.id), is_satisfied, (Invariant::Sums, what));
+        report.check(Some(view.id), is_satisfied, Invariant::Sums, what);
     }
-    report.check(
-        Some(view.id),
-        progress.largest == largest(shares),
-        (Invariant::Luckiest, "the largest share is not the first one of the largest amount"),
-    );
+
+    let what = "the largest share is not the first one of the largest amount";
+    report.check(Some(view.id), progress.largest == largest(shares), Invariant::Luckiest, what);
 }
 
 fn largest(shares: &[Share]) -> Option<LargestShare> {
@@ -93,13 +97,14 @@ pub(crate) fn check_claims(
         claims_match = claims_match && value == Some(share.claim(number).to_bytes());
     }
     let what = "a share differs from the claim of its user";
-    report.check(Some(view.id), claims_match, (Invariant::Sums, what));
+    report.check(Some(view.id), claims_match, Invariant::Sums, what);
+
     let prefix = rows::prefix(rows::CLAIM, view.id.bits());
-    let range = (&*prefix, &*prefix_end(&prefix));
-    let limit = usize::from(MAX_SHARES).saturating_add(1);
-    let claims = rows::scan(source, range, ScanDirection::Forward, limit, |_, _| Ok(()))?;
+    let end = prefix_end(&prefix);
+    let limit = usize::from(MAX_SHARES).plus(1);
+    let claims = rows::scan(source, &prefix, &end, ScanDirection::Forward, limit, |_, _| Ok(()))?;
     let what = "the packet has more claims than claimed shares";
-    report.check(Some(view.id), claims.len() == view.shares.len(), (Invariant::Sums, what));
+    report.check(Some(view.id), claims.len() == view.shares.len(), Invariant::Sums, what);
     Ok(())
 }
 
@@ -109,16 +114,22 @@ pub(crate) fn check_indexes(
     source: &dyn RowSource,
     view: &PacketView,
 ) -> Result<(), LoadError> {
-    let (id, created, terms) = (view.id, view.packet.created, &view.packet.terms);
-    let (progress, phase) = (&view.progress, view.progress.phase);
+    let id = view.id;
+    let PacketView { packet, progress, .. } = view;
+
     // Each key, and whether its row must exist.
     let mut expected = vec![
-        (rows::timed(rows::EXPIRY, view.packet.expires(), id), phase == PacketPhase::Live),
-        (rows::timed(rows::REFUND, progress.ended, id), phase == PacketPhase::RefundPending),
-        (rows::listed(rows::SENT, terms.sender.0, created, id), true),
-        (rows::recipient_list_entry(&view.packet, id), view.packet.is_listed_in(id.set())),
+        (rows::timed(rows::EXPIRY, packet.expires(), id), progress.phase == PacketPhase::Live),
+        (
+            rows::timed(rows::REFUND, progress.ended, id),
+            progress.phase == PacketPhase::RefundPending,
+        ),
+        (rows::listed(rows::SENT, packet.terms.sender.0, packet.created, id), true),
+        (rows::recipient_list_entry(packet, id), packet.is_listed_in(id.set())),
     ];
-    expected.extend(progress.settled.map(|settled| (rows::settled(settled.number, id), true)));
+    if let Some(settled) = progress.settled {
+        expected.push((rows::settled(settled.number, id), true));
+    }
     if let Some(user) = view.luckiest() {
         expected.push((rows::luckiest(user, year_of(progress.ended), id), user.set() == id.set()));
     }
@@ -127,18 +138,21 @@ pub(crate) fn check_indexes(
         expected.push((received, share.user.set() == id.set()));
         expected.push((rows::uncredited(share.since, id, number), !share.is_credited()));
     }
+
     let (keys, should_exist): (Vec<Key>, Vec<bool>) = expected.into_iter().unzip();
     let stored_rows = source.get_many(&keys)?;
     let is_satisfied =
         stored_rows.iter().zip(should_exist).all(|(row, expected)| row.is_some() == expected);
     let what = "a list or index does not match the packet";
-    report.check(Some(id), is_satisfied, (Invariant::Lists, what));
-    let order = source.get(&rows::order(terms.order))?;
+    report.check(Some(id), is_satisfied, Invariant::Lists, what);
+
+    let order = source.get(&rows::order(packet.terms.order))?;
     let is_satisfied = order == Some(OrderPacket(id).to_bytes());
     report.check(
         Some(id),
         is_satisfied,
-        (Invariant::Lists, "the order does not refer to the packet"),
+        Invariant::Lists,
+        "the order does not refer to the packet",
     );
     Ok(())
 }
@@ -151,7 +165,7 @@ pub(crate) fn check_copy(
 ) -> Result<(), LoadError> {
     let copy: Packet = rows::read_existing(source, &rows::copy(id))?;
     let is_listed = source.get(&rows::recipient_list_entry(&copy, id))?.is_some();
-    report.check(Some(id), is_listed, (Invariant::Lists, "the copy is in no list"));
+    report.check(Some(id), is_listed, Invariant::Lists, "the copy is in no list");
     Ok(())
 }
 
@@ -166,11 +180,8 @@ pub(crate) fn check_receipt(
     let keys = [rows::copy(id), rows::listed(rows::RECEIVED, user.0, claim.claimed, id)];
     let is_satisfied =
         source.get_many(&keys)?.iter().all(Option::is_some) || !has_all_notices(source)?;
-    report.check(
-        Some(id),
-        is_satisfied,
-        (Invariant::Lists, "a receipt has no copy, or is in no list"),
-    );
+    let what = "a receipt has no copy, or is in no list";
+    report.check(Some(id), is_satisfied, Invariant::Lists, what);
     Ok(())
 }
 
@@ -189,7 +200,10 @@ pub(crate) fn check_users(
             totals = totals.plus(*year);
         }
     })?;
-    let (mut members, mut last_number, mut sets_match) = (0_u64, 0, true);
+
+    let mut members = 0_u64;
+    let mut last_number = 0;
+    let mut sets_match = true;
     let chats = visit_rows(source, rows::CHAT, from_slice::<Chat>, &mut |chat| {
         members = members.saturating_add(u64::from(chat.members));
         last_number = last_number.max(chat.invitation).max(chat.last_membership);
@@ -198,38 +212,46 @@ pub(crate) fn check_users(
     let member_rows = visit_rows(source, rows::MEMBER, from_slice::<ChatMember>, &mut |member| {
         last_number = last_number.max(member.membership);
     })?;
-    let is_counted = last_number <= rows::read(source, &rows::chat_counter())?.unwrap_or(0);
-    report.check(
-        None,
-        is_counted,
-        (Invariant::Lists, "a membership or invitation is above the counter"),
-    );
     report.counts.users = users;
     report.counts.chats = chats;
-    let counts = report.counts;
-    let totals_match = (totals.sent, totals.sent_fen) == (counts.packets, counts.fen.sent)
-        && totals.received.saturating_add(counts.exported.shares)
-            == counts.claims.saturating_add(counts.imported.shares)
-        && totals.received_fen.plus(counts.exported.fen)
-            == counts.fen.claimed.plus(counts.imported.fen);
+
+    let counter: u64 = rows::read(source, &rows::chat_counter())?.unwrap_or(0);
+    let what = "a membership or invitation is above the counter";
+    report.check(None, last_number <= counter, Invariant::Lists, what);
+
+    let totals_match = totals_match_counts(&totals, &report.counts);
     let what = "the totals of the users differ from the packets and claims";
-    report.check(None, totals_match || !has_all_years, (Invariant::Sums, what));
+    report.check(None, totals_match || !has_all_years, Invariant::Sums, what);
+
     let what = "the member counts of the chats differ from the members";
-    report.check(None, member_rows == members && sets_match, (Invariant::Lists, what));
+    report.check(None, member_rows == members && sets_match, Invariant::Lists, what);
+
+    let lists_match = row_count(source, rows::CHAT_OF)? == members_at_home(source)?;
     let what = "the users' lists of chats differ from the members";
-    report.check(
-        None,
-        row_count(source, rows::CHAT_OF)? == members_at_home(source)? || !has_all_notices(source)?,
-        (Invariant::Lists, what),
-    );
+    report.check(None, lists_match || !has_all_notices(source)?, Invariant::Lists, what);
     Ok(())
+}
+
+/// Whether the sum of all users' totals matches the counts of the shard. Users of this set have received
+/// the shard's claims, without the exported shares, and with the imported ones.
+fn totals_match_counts(totals: &YearTotals, counts: &PacketCounts) -> bool {
+    let PacketCounts { exported, imported, .. } = counts;
+    totals.sent == counts.packets
+        && totals.sent_fen == counts.fen.sent
+        && totals.received.saturating_add(exported.shares)
+            == counts.claims.saturating_add(imported.shares)
+        && totals.received_fen.plus(exported.fen) == counts.fen.claimed.plus(imported.fen)
 }
 
 /// The memberships of this set's users, according to the chats and the copies of chats.
 fn members_at_home(source: &dyn RowSource) -> Result<u64, LoadError> {
-    let users = (&[rows::USER][..], &*prefix_end(&[rows::USER]));
-    let first = rows::scan(source, users, ScanDirection::Forward, 1, |key, _| UserId::decode(key))?;
+    // The shard does not store the number of its set, but the id of any of its users has it.
+    let end = prefix_end(&[rows::USER]);
+    let first = rows::scan(source, &[rows::USER], &end, ScanDirection::Forward, 1, |key, _| {
+        UserId::decode(key)
+    })?;
     let Some(home) = first.first().map(|user| user.set()) else { return Ok(0) };
+
     let mut members = 0_u64;
     for tag in [rows::CHAT, rows::CHAT_COPY] {
         visit_rows(source, tag, from_slice::<Chat>, &mut |chat| {
@@ -239,10 +261,11 @@ fn members_at_home(source: &dyn RowSource) -> Result<u64, LoadError> {
     Ok(members)
 }
 
-/// What the lists must have for the packets that an audit has read.
+/// The numbers of list entries that must exist for the packets that an audit has read.
 #[derive(Clone, Copy)]
 pub(crate) struct ListedRows {
-    /// Packets in which a user of this set had the largest share, also those without a row.
+    /// Packets in which a user of this set had the largest share, including dropped packets and those
+    /// of other sets.
     pub(crate) luckiest: u64,
     /// Packets in the list of a chat or recipient.
     pub(crate) recipients: u64,
@@ -252,8 +275,12 @@ impl ListedRows {
     pub(crate) fn add(&mut self, view: &PacketView) {
         let set = view.id.set();
         let is_luckiest_here = view.luckiest().is_some_and(|user| user.set() == set);
-        self.luckiest = self.luckiest.saturating_add(is_luckiest_here.into());
-        self.recipients = self.recipients.saturating_add(view.packet.is_listed_in(set).into());
+        if is_luckiest_here {
+            self.luckiest = self.luckiest.saturating_add(1);
+        }
+        if view.packet.is_listed_in(set) {
+            self.recipients.increase(1);
+        }
     }
 }
 
@@ -272,6 +299,7 @@ pub(crate) fn check_row_counts(
     let exported = counts.exported.shares.saturating_sub(dropped.exported.shares);
     let received =
         claims.saturating_sub(exported).saturating_add(row_count(source, rows::RECEIPT)?);
+
     let table = [
         (rows::ORDER, packets, "an order has no packet"),
         (rows::PROGRESS, packets, "a progress row has no packet"),
@@ -285,16 +313,18 @@ pub(crate) fn check_row_counts(
         (rows::RECEIVED, received, "a list of received shares has an extra row"),
     ];
     for (tag, count, what) in table {
-        report.check(None, row_count(source, tag)? == count, (Invariant::Lists, what));
+        report.check(None, row_count(source, tag)? == count, Invariant::Lists, what);
     }
+
     let is_satisfied = count_luckiest(source, &[rows::LUCKIEST])? == luckiest;
     let what = "the lists of luckiest users differ from the packets";
-    report.check(None, is_satisfied, (Invariant::Luckiest, what));
+    report.check(None, is_satisfied, Invariant::Luckiest, what);
+
     let recipient_list_rows =
         row_count(source, rows::DIRECT_TO)?.saturating_add(row_count(source, rows::OF_CHAT)?);
     let what = "a list of a chat or recipient has an extra row";
     let expected = recipients.saturating_add(row_count(source, rows::COPY)?);
-    report.check(None, recipient_list_rows == expected, (Invariant::Lists, what));
+    report.check(None, recipient_list_rows == expected, Invariant::Lists, what);
     Ok(())
 }
 
@@ -305,16 +335,21 @@ fn visit_rows<T>(
     parse: fn(&[u8]) -> Result<T, DecodeError>,
     visit: &mut dyn FnMut(T),
 ) -> Result<u64, LoadError> {
-    let (mut count, mut failure) = (0_u64, None);
+    let mut count = 0_u64;
+    let mut failure = None;
     source.scan(&[tag], &prefix_end(&[tag]), &mut |key, value| {
         match parse(value) {
             Ok(value) => visit(value),
             Err(error) => failure = Some(LoadError::row(key, error)),
         }
-        count = count.saturating_add(1);
+        count.increase(1);
         failure.is_none()
     })?;
-    failure.map_or(Ok(count), Err)
+
+    match failure {
+        Some(error) => Err(error),
+        None => Ok(count),
+    }
 }
 
 fn row_count(source: &dyn RowSource, tag: u8) -> Result<u64, LoadError> {

@@ -68,5 +68,5 @@ const _: () = assert!(
     MAX_DROP_PACKETS * (MAX_SHARES as usize + 4) <= tercet_machine::limits::MAX_ROWS_PER_COMMAND
 );
 
-/// Size of the encrypted data key.
+/// Maximum bytes of the encrypted data key.
 pub const MAX_WRAPPED_KEY_BYTES: usize = 256;

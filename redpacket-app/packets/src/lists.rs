@@ -1,9 +1,12 @@
 //! Lists of packets and shares, newest first, in pages.
 //!
 //! A user's home has all of the user's lists. A packet of another set is listed from its copy.
+//!
+//! A page has at most `limit` items, which is clamped to between 1 and [`MAX_PAGE_ITEMS`]. Every
+//! function fails with a [`LoadError`] if the store fails, or if a row is damaged or missing.
 
 use redpacket_types::{ChatId, PacketId, SetId, UserId};
-use tercet_machine::{Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
+use tercet_machine::{Count as _, Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
 use crate::chat::ChatMember;
 use crate::claim::Claim;
@@ -94,13 +97,15 @@ pub fn received(
 ) -> Result<ListPage<ReceivedItem>, LoadError> {
     let (mut cursors, next) =
         read_cursors(source, &rows::prefix(rows::RECEIVED, user.0), after, limit)?;
+
     if !has_all_notices(source)? {
         // If the packet's set has forgotten a claim, the receipt outlives the copy of the packet.
         let keys: Vec<Key> =
-            cursors.iter().map(|it| rows::packet_in(user.set(), it.packet)).collect();
+            cursors.iter().map(|cursor| rows::packet_in(user.set(), cursor.packet)).collect();
         let mut packets = source.get_many(&keys)?.into_iter();
         cursors.retain(|_| packets.next().flatten().is_some());
     }
+
     let mut items = Vec::with_capacity(cursors.len());
     for (cursor, item) in cursors.iter().zip(packet_items(source, user.set(), &cursors)?) {
         let received = received_item(source, user, cursor.packet, item)?;
@@ -110,7 +115,7 @@ pub fn received(
     Ok(ListPage { items, next })
 }
 
-/// A packet as the lists of the set `home` have it, unless it is dropped.
+/// A packet as it appears in the lists of the set `home`, or `None` if it is unknown or was dropped.
 pub fn packet_item(
     source: &dyn RowSource,
     home: SetId,
@@ -187,12 +192,22 @@ fn packet_items(
     home: SetId,
     cursors: &[ListCursor],
 ) -> Result<Vec<PacketItem>, LoadError> {
-    let item = |&ListCursor { packet: id, .. }| {
-        let progress = (id.set() == home).then(|| rows::read_existing(source, &rows::progress(id)));
-        let packet = rows::read_existing(source, &rows::packet_in(home, id))?;
-        Ok(PacketItem { packet, progress: progress.transpose()? })
+    cursors.iter().map(|cursor| read_listed_packet(source, home, cursor.packet)).collect()
+}
+
+/// Reads a packet that a list refers to, so its rows must exist.
+fn read_listed_packet(
+    source: &dyn RowSource,
+    home: SetId,
+    id: PacketId,
+) -> Result<PacketItem, LoadError> {
+    let packet = rows::read_existing(source, &rows::packet_in(home, id))?;
+    let progress = if id.set() == home {
+        Some(rows::read_existing(source, &rows::progress(id))?)
+    } else {
+        None
     };
-    cursors.iter().map(item).collect()
+    Ok(PacketItem { packet, progress })
 }
 
 /// The cursors of the items on one page, and the cursor for the next page, if there is one.
@@ -207,17 +222,19 @@ fn read_cursors(
         Some(cursor) => [prefix.as_ref(), &cursor.to_bytes()].concat(),
         None => prefix_end(prefix),
     };
+
     // Read one item more than the limit, to find out whether there is a next page.
-    let scan_limit = limit.saturating_add(1);
+    let scan_limit = limit.plus(1);
     let mut cursors =
-        rows::scan(source, (prefix, &end), ScanDirection::Backward, scan_limit, |key, _| {
+        rows::scan(source, prefix, &end, ScanDirection::Backward, scan_limit, |key, _| {
             // Skip the id of the user or chat that owns the list.
             key.u128()?;
             ListCursor::decode(key)
         })?;
+
     let has_more = cursors.len() > limit;
     cursors.truncate(limit);
-    let next = cursors.last().copied().filter(|_| has_more);
+    let next = if has_more { cursors.last().copied() } else { None };
     Ok((cursors, next))
 }
 
@@ -228,8 +245,12 @@ fn read_by_id<K: Layout, V: Layout>(
     after: Option<Key>,
     limit: usize,
 ) -> Result<Vec<(K, V)>, LoadError> {
-    let from = after.map_or_else(|| prefix.to_vec(), |key| rows::after(&key));
-    rows::scan(source, (&from, &prefix_end(prefix)), ScanDirection::Forward, limit, |key, value| {
+    let from = match after {
+        Some(key) => rows::after(&key),
+        None => prefix.to_vec(),
+    };
+
+    rows::scan(source, &from, &prefix_end(prefix), ScanDirection::Forward, limit, |key, value| {
         // Skip the id of the user or chat that owns the list.
         key.u128()?;
         Ok((K::decode(key)?, from_slice(value)?))

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use redpacket_types::UserId;
 use tercet_machine::{
-    Context, Key, Layout, LoadError, Machine, Resumption, RowSource, Rows, ShardId, StoreFailure,
-    TimestampMs,
+    Context, Count as _, Key, Layout, LoadError, Machine, Resumption, RowSource, Rows, ShardId,
+    StoreFailure, TimestampMs,
 };
 
 use crate::command::{Command, Reply};
@@ -62,7 +62,8 @@ impl Machine for PacketsMachine {
         }
     }
 
-    /// The reply to a change of a chat waits for its notices.
+    /// A server replies to a change of a chat only after its notices are delivered, so those are sent
+    /// at once.
     fn can_defer(record: &Bytes) -> bool {
         !matches!(Notice::from_bytes(record), Ok(Notice::Chat { .. }))
     }
@@ -77,7 +78,7 @@ impl Machine for PacketsMachine {
         _: ShardId,
         notice: Notice,
         rows: &mut Rows,
-    ) -> Result<(), String> {
+    ) -> Result<(), tercet_machine::RecordRejection> {
         notice.check()?;
         notice.apply(&mut CommandContext { entry: context, counts: &mut self.counts, rows });
         Ok(())
@@ -87,29 +88,30 @@ impl Machine for PacketsMachine {
         if self.counts.live == 0 { Ok(None) } else { expiry::due(rows, now) }
     }
 
-    fn resume(&mut self, context: &Context, resumption: Resumption, rows: &mut Rows) {
+    fn continue_from_copy(&mut self, context: &Context, resumption: Resumption, rows: &mut Rows) {
         let context = &mut CommandContext { entry: context, counts: &mut self.counts, rows };
-        recovery::resume(context, resumption);
+        recovery::continue_from_copy(context, resumption);
     }
 
-    fn describe_release(
+    fn describe_activation(
         &self,
         rows: &dyn RowSource,
         now: TimestampMs,
     ) -> Result<Vec<String>, StoreFailure> {
-        recovery::describe_release(&self.counts, rows, now)
+        recovery::describe_resumption(&self.counts, rows, now)
     }
 }
 
 fn apply(context: &mut CommandContext<'_>, command: Command) -> Result<Reply, Refusal> {
     command.check_sizes()?;
+
     match command {
         Command::RegisterUser { user, name } => user::register(context, user, name),
         Command::CreateChat { chat, owner, name, owner_name } => {
-            chat::create(context, chat, name, (owner, owner_name))
+            chat::create(context, chat, name, owner, owner_name)
         }
         Command::JoinChat { chat, user, invitation, name } => {
-            chat::join(context, chat, (user, name), invitation)
+            chat::join(context, chat, user, name, invitation)
         }
         Command::LeaveChat { chat, user, successor } => chat::leave(context, chat, user, successor),
         Command::RemoveFromChat { chat, owner, user } => chat::remove(context, chat, owner, user),
@@ -151,11 +153,12 @@ impl CommandContext<'_> {
         self.entry.now
     }
 
-    /// Counts a packet in which the user had the largest share, and that has no row in this shard.
+    /// Counts a packet in which the user had the largest share. Only for packets that are dropped or
+    /// belong to another set: each other one has its own index row.
     pub(crate) fn count_luckiest(&mut self, user: UserId, year: u16) {
         let key = rows::luckiest_in(user, year);
         let count = rows::get::<u64>(self.rows, &key).unwrap_or_default();
-        self.rows.put(key, count.saturating_add(1).to_bytes());
+        self.rows.put(key, count.plus(1).to_bytes());
     }
 
     /// Checks that the user is registered. Refuses: `UserUnknown`.

@@ -14,8 +14,8 @@
 //! at another time. The new one replaces the old one.
 
 use bytes::Bytes;
-use redpacket_types::{ChatId, PacketId, SetId, UserId};
-use tercet_machine::{Key, Layout as _, Tagged, TimestampMs};
+use redpacket_types::{ChatId, Fen, PacketId, SetId, UserId};
+use tercet_machine::{Count as _, Key, Layout as _, Tagged, TimestampMs};
 
 use crate::chat::{self, Chat};
 use crate::claim::Claim;
@@ -33,54 +33,69 @@ pub enum Notice {
     #[bilrost(tag(1), message)]
     Sent {
         /// Its id.
+        #[bilrost(1)]
         id: PacketId,
         /// The packet, without the sets of its audience.
+        #[bilrost(2)]
         packet: Box<Packet>,
     },
     /// A user of the target has claimed a share.
     #[bilrost(tag(2), message)]
     Claimed {
         /// The packet.
+        #[bilrost(1)]
         packet: PacketId,
         /// The user.
+        #[bilrost(2)]
         user: UserId,
         /// The share.
+        #[bilrost(3)]
         claim: Claim,
     },
     /// A packet is sold out, and a user of the target has its largest share.
     #[bilrost(tag(3), message)]
     Luckiest {
         /// The packet.
+        #[bilrost(1)]
         packet: PacketId,
         /// The user.
+        #[bilrost(2)]
         user: UserId,
         /// The year in which it counts.
+        #[bilrost(3)]
         year: u16,
     },
     /// A packet was dropped.
     #[bilrost(tag(4), message)]
     Dropped {
         /// The packet.
+        #[bilrost(1)]
         packet: PacketId,
         /// The target's users with a share, and when they claimed it.
+        #[bilrost(2)]
         claims: Vec<(UserId, TimestampMs)>,
     },
     /// A chat has changed.
     #[bilrost(tag(5), message)]
     Chat {
         /// Its id.
+        #[bilrost(1)]
         id: ChatId,
         /// The chat, or `None` if the target has no more members.
+        #[bilrost(2)]
         chat: Option<Chat>,
         /// The user of the target who has joined or left.
+        #[bilrost(3)]
         user: Option<UserId>,
         /// That user's membership, or `None` if it has ended.
+        #[bilrost(4)]
         membership: Option<u64>,
     },
     /// The source was recovered, and may have forgotten notices.
     #[bilrost(tag(6), message)]
     Recovered,
 }
+
 tercet_machine::tagged_enum!(Notice::Dropped { packet, claims });
 impl Tagged for Notice {}
 
@@ -88,23 +103,41 @@ impl Tagged for Notice {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Receipt {
     /// The share.
+    #[bilrost(1)]
     pub claim: Claim,
     /// Whether it is known to be the largest one.
+    #[bilrost(2)]
     pub is_luckiest: bool,
 }
+
 impl Tagged for Receipt {}
 
-impl Notice {
-    /// Fails for a share that no packet can have, which could overflow a total.
-    pub(crate) fn check(&self) -> Result<(), String> {
+/// Why a shard rejects a notice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NoticeError {
+    /// No packet can have a share of this amount. It could overflow a total.
+    ShareOutOfRange(Fen),
+}
+
+impl core::fmt::Display for NoticeError {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
-            Self::Claimed { claim, .. }
-                if !(MIN_SHARE_FEN..=MAX_SHARE_FEN).contains(&claim.fen.0) =>
-            {
-                Err(format!("a share of {} is outside the limits", claim.fen))
-            }
-            _ => Ok(()),
+            Self::ShareOutOfRange(fen) => write!(f, "a share of {fen} is outside the limits"),
         }
+    }
+}
+
+impl core::error::Error for NoticeError {}
+
+impl Notice {
+    /// Checks a notice from another shard before it is applied.
+    pub(crate) fn check(&self) -> Result<(), NoticeError> {
+        if let Self::Claimed { claim, .. } = self
+            && !(MIN_SHARE_FEN..=MAX_SHARE_FEN).contains(&claim.fen.0)
+        {
+            return Err(NoticeError::ShareOutOfRange(claim.fen));
+        }
+        Ok(())
     }
 
     /// Posts the notice to another set.
@@ -130,6 +163,7 @@ impl Notice {
         }
     }
 
+    /// Applies the notice in its target shard.
     pub(crate) fn apply(self, context: &mut CommandContext<'_>) {
         match self {
             Self::Sent { id, packet } => add_copy(context, id, &packet),
@@ -150,32 +184,41 @@ impl Notice {
     }
 }
 
+/// The creation time of the newest packet of `source` whose copy was dropped.
 fn newest_dropped(context: &CommandContext<'_>, source: SetId) -> TimestampMs {
     rows::get(context.rows, &rows::dropped_copies(source)).unwrap_or_default()
 }
 
 fn add_copy(context: &mut CommandContext<'_>, id: PacketId, packet: &Packet) {
-    // An older packet has arrived before. If its dropped copy returned, its shares would count twice.
-    if packet.created > newest_dropped(context, id.set()) {
-        if let Some(forgotten) = rows::get::<Packet>(context.rows, &rows::copy(id)) {
-            context.rows.delete(rows::recipient_list_entry(&forgotten, id));
-        }
-        context.rows.put(rows::copy(id), packet.to_bytes());
-        context.rows.put(rows::recipient_list_entry(packet, id), Bytes::new());
+    // A packet that is not newer than a dropped one is a duplicate. If its copy were stored again, its
+    // shares would count twice.
+    if packet.created <= newest_dropped(context, id.set()) {
+        return;
     }
+
+    // A recovered source may create a packet again, at another time.
+    if let Some(forgotten) = rows::get::<Packet>(context.rows, &rows::copy(id)) {
+        context.rows.delete(rows::recipient_list_entry(&forgotten, id));
+    }
+    context.rows.put(rows::copy(id), packet.to_bytes());
+    context.rows.put(rows::recipient_list_entry(packet, id), Bytes::new());
 }
 
 fn add_receipt(context: &mut CommandContext<'_>, packet: PacketId, id: UserId, claim: Claim) {
     let key = rows::receipt(packet, id);
-    // Without a copy nothing would list the receipt or delete it.
-    let is_known = rows::get::<Receipt>(context.rows, &key).is_some_and(|it| it.claim == claim);
+    let is_known =
+        rows::get::<Receipt>(context.rows, &key).is_some_and(|receipt| receipt.claim == claim);
+    // Without a copy of the packet, nothing would ever list or delete the receipt.
     if is_known || context.rows.get(&rows::copy(packet)).is_none() {
         return;
     }
     let Some(mut user) = rows::get::<User>(context.rows, &rows::user(id)) else { return };
+
+    // A recovered source may have forgotten an earlier claim of this user.
     delete_receipt(context, packet, id);
     user.count_received(claim.fen, claim.claimed);
     context.counts.imported.add(claim.fen);
+
     context.rows.put(rows::user(id), user.to_bytes());
     context.rows.put(key, Receipt { claim, is_luckiest: false }.to_bytes());
     context.rows.put(rows::listed(rows::RECEIVED, id.0, claim.claimed, packet), Bytes::new());
@@ -196,14 +239,16 @@ fn mark_luckiest(context: &mut CommandContext<'_>, packet: PacketId, user: UserI
     {
         context.rows.put(key, Receipt { is_luckiest: true, ..receipt }.to_bytes());
         context.count_luckiest(user, year);
-        context.counts.imported_luckiest = context.counts.imported_luckiest.saturating_add(1);
+        context.counts.imported_luckiest.increase(1);
     }
 }
 
 fn drop_copy(context: &mut CommandContext<'_>, id: PacketId, claims: &[(UserId, TimestampMs)]) {
     let Some(packet) = rows::get::<Packet>(context.rows, &rows::copy(id)) else { return };
+
     let newest = newest_dropped(context, id.set()).max(packet.created);
     context.rows.put(rows::dropped_copies(id.set()), newest.to_bytes());
+
     context.rows.delete(rows::copy(id));
     context.rows.delete(rows::recipient_list_entry(&packet, id));
     for (user, _) in claims {

@@ -26,31 +26,37 @@ pub(crate) fn open(
     context: &mut CommandContext<'_>,
     command: &OpenPacket,
 ) -> Result<Reply, Refusal> {
-    let packet = rows::get::<Packet>(context.rows, &rows::packet(command.packet))
-        .ok_or(Refusal::PacketUnknown)?;
-    let (id, is_at_home) = (command.packet, command.user.set() == command.packet.set());
+    let id = command.packet;
+    let packet =
+        rows::get::<Packet>(context.rows, &rows::packet(id)).ok_or(Refusal::PacketUnknown)?;
+    let is_at_home = command.user.set() == id.set();
     let user = rows::get::<User>(context.rows, &rows::user(command.user));
     if is_at_home && user.is_none() {
         return Err(Refusal::UserUnknown);
     }
-    let claim_key = rows::claim(command.packet, command.user);
+
+    // A repeat gets the same share, even if the packet has ended since.
+    let claim_key = rows::claim(id, command.user);
     if let Some(claim) = rows::get::<Claim>(context.rows, &claim_key) {
         return Ok(Reply::Opened(Credit::of(id, &packet, command.user, &claim)));
     }
+
     if !packet.admits(id.set(), command.user, command.membership) {
         return Err(Refusal::NotRecipient);
     }
     if packet.terms.passphrase.is_some() && packet.terms.passphrase != command.passphrase {
         return Err(Refusal::WrongPassphrase);
     }
-    let mut progress = read_progress(context, command.packet)?;
+    let mut progress = read_progress(context, id)?;
     progress.check_available(&packet, context.now())?;
 
     let fen = draw(&packet, &progress, context.entry.seed);
     let share = progress.claim(&packet, command.user, fen, context.now());
     let claim = Claim { share, fen, claimed: context.now() };
     insert_claim(context, command, &claim);
-    if let Some(mut user) = user.filter(|_| is_at_home) {
+
+    // The user's totals and list are in the user's home, which may be another set.
+    if is_at_home && let Some(mut user) = user {
         user.count_received(fen, claim.claimed);
         context.rows.put(rows::user(command.user), user.to_bytes());
         let listed = rows::listed(rows::RECEIVED, command.user.0, claim.claimed, id);
@@ -58,15 +64,17 @@ pub(crate) fn open(
     } else {
         Notice::Claimed { packet: id, user: command.user, claim }.post(context, command.user.set());
     }
-    context.rows.put(rows::progress(command.packet), progress.to_bytes());
+
+    context.rows.put(rows::progress(id), progress.to_bytes());
     if progress.phase == PacketPhase::SoldOut {
         context.counts.sell_out();
-        record_end(context, command.packet, &packet, &progress);
+        record_end(context, id, &packet, &progress);
     }
+
     Ok(Reply::Opened(Credit::of(id, &packet, command.user, &claim)))
 }
 
-/// Refuses: `PacketUnknown`.
+/// The progress of a packet. Refuses: `PacketUnknown`.
 pub(crate) fn read_progress(
     context: &CommandContext<'_>,
     id: PacketId,
@@ -83,6 +91,7 @@ pub(crate) fn record_end(
     progress: &PacketProgress,
 ) {
     context.rows.delete(rows::timed(rows::EXPIRY, packet.expires(), id));
+
     let Some(user) = progress.luckiest(packet) else { return };
     let year = year_of(progress.ended);
     if user.set() == id.set() {
@@ -92,6 +101,7 @@ pub(crate) fn record_end(
     }
 }
 
+/// The amount of the next share.
 fn draw(packet: &Packet, progress: &PacketProgress, seed: u64) -> Fen {
     let shares = progress.shares_left(packet);
     if packet.terms.kind.is_lucky() {
@@ -103,7 +113,8 @@ fn draw(packet: &Packet, progress: &PacketProgress, seed: u64) -> Fen {
 
 fn insert_claim(context: &mut CommandContext<'_>, command: &OpenPacket, claim: &Claim) {
     let Claim { share, fen, claimed } = *claim;
-    let (id, user) = (command.packet, command.user);
+    let id = command.packet;
+    let user = command.user;
     let row = Share {
         user,
         fen,
@@ -112,6 +123,7 @@ fn insert_claim(context: &mut CommandContext<'_>, command: &OpenPacket, claim: &
         since: claimed,
         name: command.name.clone(),
     };
+
     context.rows.put(rows::claim(id, user), claim.to_bytes());
     context.rows.put(rows::share(id, share), row.to_bytes());
     context.rows.put(rows::uncredited(claimed, id, share), Bytes::new());

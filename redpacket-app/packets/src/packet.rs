@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use redpacket_types::{AccountId, ChatId, Fen, OrderId, SetId, UserId};
-use tercet_machine::{Tagged, TimestampMs};
+use tercet_machine::{Count as _, Tagged, TimestampMs};
 
 use crate::refusal::Refusal;
 
@@ -22,26 +22,31 @@ pub enum PacketType {
     #[bilrost(tag(1), message)]
     Direct {
         /// The user.
+        #[bilrost(1)]
         recipient: UserId,
     },
     /// Equal shares for the members of a chat.
     #[bilrost(tag(2), message)]
     GroupEqual {
         /// The chat.
+        #[bilrost(1)]
         chat: ChatId,
     },
     /// Random shares for the members of a chat.
     #[bilrost(tag(3), message)]
     GroupLucky {
         /// The chat.
+        #[bilrost(1)]
         chat: ChatId,
     },
     /// Equal shares for selected members of a chat, one each.
     #[bilrost(tag(4), message)]
     Exclusive {
         /// The chat. All members see the packet.
+        #[bilrost(1)]
         chat: ChatId,
         /// The members that can open it.
+        #[bilrost(2)]
         users: BTreeSet<UserId>,
     },
 }
@@ -89,26 +94,37 @@ tercet_machine::newtype!(PacketPassphraseHash([u8; 32]));
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PacketTerms {
     /// The order that paid for the packet.
+    #[bilrost(1)]
     pub order: OrderId,
     /// The sender.
+    #[bilrost(2)]
     pub sender: UserId,
     /// The account that paid, and that receives the refund.
+    #[bilrost(3)]
     pub payer: AccountId,
     /// The recipients, and how the total is divided.
+    #[bilrost(4)]
     pub kind: PacketType,
     /// The amount of the whole packet. It must be between 1 and 20,000 fen per share.
+    #[bilrost(5)]
     pub total: Fen,
     /// Number of shares, 1 to 100.
+    #[bilrost(6)]
     pub shares: u16,
     /// The greeting.
+    #[bilrost(7)]
     pub greeting: String,
     /// The name of the cover picture; empty for the default.
+    #[bilrost(8)]
     pub cover: String,
     /// The passphrase that is needed to open the packet.
+    #[bilrost(9)]
     pub passphrase: Option<PacketPassphraseHash>,
     /// Time from creation to expiry.
+    #[bilrost(10)]
     pub lifetime_ms: u64,
     /// The id under which the sender knows the order; see [`OrderId::of_sender`].
+    #[bilrost(11)]
     pub reference: OrderId,
 }
 
@@ -128,8 +144,10 @@ impl PacketTerms {
 pub struct Audience {
     /// The newest membership in its chat when it was sent. Later members can neither see nor open
     /// it.
+    #[bilrost(1)]
     pub last_membership: u64,
     /// The sets of the members, or of the recipient. A stored packet omits its own set.
+    #[bilrost(2)]
     pub sets: BTreeSet<SetId>,
 }
 
@@ -137,14 +155,19 @@ pub struct Audience {
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Packet {
     /// When it was created.
+    #[bilrost(1)]
     pub created: TimestampMs,
     /// Its terms.
+    #[bilrost(2)]
     pub terms: PacketTerms,
     /// Its position among all packets that the shard has created, from 1.
+    #[bilrost(3)]
     pub number: u64,
     /// Who sees it.
+    #[bilrost(4)]
     pub audience: Audience,
     /// The sender's displayed name.
+    #[bilrost(5)]
     pub sender_name: String,
 }
 
@@ -157,16 +180,24 @@ impl Packet {
         membership.is_some_and(|membership| membership <= self.audience.last_membership)
     }
 
-    /// Whether `user` can open the packet, which is in `own_set`. `membership` may have ended
-    /// without the user's home knowing it yet. A set without a copy could not store the receipt.
+    /// Whether `user` can open the packet, which is stored in `own_set`.
+    ///
+    /// `membership` is read from the user's home, which may not know yet that it has ended. So the user's
+    /// set must also be in the audience: a set without a copy of the packet could not store the receipt.
     pub(crate) fn admits(&self, own_set: SetId, user: UserId, membership: Option<u64>) -> bool {
-        (user.set() == own_set || self.audience.sets.contains(&user.set()))
-            && self.terms.kind.is_recipient(user, self.was_sent_to(membership))
+        let is_known_in_users_set =
+            user.set() == own_set || self.audience.sets.contains(&user.set());
+        is_known_in_users_set && self.terms.kind.is_recipient(user, self.was_sent_to(membership))
     }
 
     /// Whether the list of its recipient or chat is in `own_set`, the packet's set.
     pub(crate) fn is_listed_in(&self, own_set: SetId) -> bool {
-        !matches!(self.terms.kind, PacketType::Direct { recipient } if recipient.set() != own_set)
+        match self.terms.kind {
+            PacketType::Direct { recipient } => recipient.set() == own_set,
+            PacketType::GroupEqual { .. }
+            | PacketType::GroupLucky { .. }
+            | PacketType::Exclusive { .. } => true,
+        }
     }
 
     /// The time from which the packet cannot be opened.
@@ -195,10 +226,13 @@ bilrost::empty_state_via_for_overwrite!(PacketPhase);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct LargestShare {
     /// The number of the share.
+    #[bilrost(1)]
     pub share: u16,
     /// The amount.
+    #[bilrost(2)]
     pub fen: Fen,
     /// The user with this share.
+    #[bilrost(3)]
     pub user: UserId,
 }
 
@@ -206,8 +240,10 @@ pub struct LargestShare {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Settled {
     /// Its position among all settled packets of the shard, from 1.
+    #[bilrost(1)]
     pub number: u64,
     /// The time.
+    #[bilrost(2)]
     pub at: TimestampMs,
 }
 
@@ -215,20 +251,28 @@ pub struct Settled {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PacketProgress {
     /// Number of claimed shares.
+    #[bilrost(1)]
     pub taken: u16,
     /// The amount that can still be claimed.
+    #[bilrost(2)]
     pub left: Fen,
     /// The unclaimed amount that goes back to the payer, whether or not the ledger has booked it.
+    #[bilrost(3)]
     pub refund: Fen,
     /// The phase.
+    #[bilrost(4)]
     pub phase: PacketPhase,
     /// When the packet was sold out or closed; 0 while it is live.
+    #[bilrost(5)]
     pub ended: TimestampMs,
     /// The largest share so far.
+    #[bilrost(6)]
     pub largest: Option<LargestShare>,
     /// Number of claimed shares that the ledger has credited.
+    #[bilrost(7)]
     pub credited: u16,
     /// Set once the last of the packet's money is marked as booked.
+    #[bilrost(8)]
     pub settled: Option<Settled>,
 }
 
@@ -259,8 +303,8 @@ impl PacketProgress {
 
     /// Number of unclaimed shares, even if the packet is closed.
     #[must_use]
-    pub const fn shares_left(&self, packet: &Packet) -> u16 {
-        packet.terms.shares.saturating_sub(self.taken)
+    pub fn shares_left(&self, packet: &Packet) -> u16 {
+        packet.terms.shares.minus(self.taken)
     }
 
     /// Checks that a share can be claimed at `now`. Refuses: `SoldOut`, `Expired`.
@@ -285,11 +329,12 @@ impl PacketProgress {
         fen: Fen,
         now: TimestampMs,
     ) -> u16 {
-        self.taken = self.taken.saturating_add(1);
+        self.taken.increase(1);
         self.left = self.left.minus(fen);
         if self.largest.is_none_or(|largest| fen > largest.fen) {
             self.largest = Some(LargestShare { share: self.taken, fen, user });
         }
+
         if self.shares_left(packet) == 0 {
             assert!(self.left == Fen::ZERO, "the last share must take all remaining money");
             self.phase = PacketPhase::SoldOut;
@@ -311,7 +356,9 @@ impl PacketProgress {
     #[must_use]
     pub fn luckiest(&self, packet: &Packet) -> Option<UserId> {
         let has_several_random_shares = packet.terms.kind.is_lucky() && packet.terms.shares > 1;
-        let is_decided = has_several_random_shares && self.phase == PacketPhase::SoldOut;
-        self.largest.filter(|_| is_decided).map(|largest| largest.user)
+        if !has_several_random_shares || self.phase != PacketPhase::SoldOut {
+            return None;
+        }
+        self.largest.map(|largest| largest.user)
     }
 }

@@ -4,7 +4,8 @@
 //! then claims the share through the Raft log.
 //!
 //! These functions read committed rows without a log entry. For a linearizable read, the caller
-//! runs Raft's ReadIndex first.
+//! runs Raft's ReadIndex first. Every function fails with a [`LoadError`] if the store fails or a row is
+//! damaged.
 
 use redpacket_types::{ChatId, PacketId, SetId, UserId};
 use tercet_machine::{DecodeError, Layout, LoadError, RowSource, TimestampMs, prefix_end};
@@ -41,12 +42,16 @@ pub enum GrabResult {
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PacketView {
     /// The id.
+    #[bilrost(1)]
     pub id: PacketId,
     /// The packet.
+    #[bilrost(2)]
     pub packet: Packet,
     /// Its progress.
+    #[bilrost(3)]
     pub progress: PacketProgress,
     /// The claimed shares, beginning with number 1.
+    #[bilrost(4)]
     pub shares: Vec<Share>,
 }
 
@@ -58,7 +63,7 @@ impl PacketView {
     }
 
     /// All users with a share.
-    pub fn holders(&self) -> impl Iterator<Item = UserId> {
+    pub fn claimants(&self) -> impl Iterator<Item = UserId> {
         self.shares.iter().map(|share| share.user)
     }
 }
@@ -89,12 +94,14 @@ pub fn grab(
     if let Some(claim) = rows::read::<Claim>(source, &rows::claim(id, user))? {
         return Ok(GrabResult::Claimed(Credit::of(id, &packet, user, &claim)));
     }
+
     if !packet.admits(id.set(), user, membership) {
         return Ok(GrabResult::Refused(Refusal::NotRecipient));
     }
     if let Err(refusal) = progress.check_available(&packet, now) {
         return Ok(GrabResult::Refused(refusal));
     }
+
     let shares = progress.shares_left(&packet);
     Ok(GrabResult::Available { shares, needs_passphrase: packet.terms.passphrase.is_some() })
 }
@@ -132,17 +139,18 @@ pub fn credit(
     let Some(share) = rows::read::<Share>(source, &rows::share(id, number))? else {
         return Ok(None);
     };
-    let packet = rows::read::<Packet>(source, &rows::packet(id))?;
-    Ok(packet
-        .map(|packet| (Credit::of(id, &packet, share.user, &share.claim(number)), share.state)))
+    let Some(packet) = rows::read::<Packet>(source, &rows::packet(id))? else { return Ok(None) };
+
+    let credit = Credit::of(id, &packet, share.user, &share.claim(number));
+    Ok(Some((credit, share.state)))
 }
 
 /// The claimed shares of a packet, in the order of their numbers.
 pub fn shares(source: &dyn RowSource, id: PacketId) -> Result<Vec<Share>, LoadError> {
     let prefix = rows::prefix(rows::SHARE, id.bits());
-    let range = (&*prefix, &*prefix_end(&prefix));
+    let end = prefix_end(&prefix);
     let limit = usize::from(MAX_SHARES);
-    rows::scan(source, range, ScanDirection::Forward, limit, |_, value| from_slice(value))
+    rows::scan(source, &prefix, &end, ScanDirection::Forward, limit, |_, value| from_slice(value))
 }
 
 /// A user of this set.
@@ -203,7 +211,8 @@ pub fn counts(source: &dyn RowSource) -> Result<PacketCounts, LoadError> {
 
 /// A chat as the set `home` stores it: its own, or the copy of one with members in `home`.
 pub fn chat_in(source: &dyn RowSource, home: SetId, id: ChatId) -> Result<Option<Chat>, LoadError> {
-    rows::read(source, &if id.set() == home { rows::chat(id) } else { rows::chat_copy(id) })
+    let key = if id.set() == home { rows::chat(id) } else { rows::chat_copy(id) };
+    rows::read(source, &key)
 }
 
 /// The statistics of a user for `year`. Reads a row for each stored packet in which the user
@@ -215,19 +224,25 @@ pub fn year(source: &dyn RowSource, id: UserId, year: u16) -> Result<YearView, L
     Ok(YearView { totals, luckiest })
 }
 
-/// The number of packets with a luckiest user under `prefix`, including those without a row.
+/// The number of packets with a luckiest user under `prefix`, including dropped packets and those of
+/// other sets.
 pub(crate) fn count_luckiest(source: &dyn RowSource, prefix: &[u8]) -> Result<u64, LoadError> {
-    let mut sum = Ok(0_u64);
+    let mut sum = 0_u64;
+    let mut failure = None;
     source.scan(prefix, &prefix_end(prefix), &mut |key, value| {
+        // An index row has no value, and stands for one packet. Any other row is a count.
         let count = if value.is_empty() { Ok(1) } else { from_slice::<u64>(value) };
-        match (count, &mut sum) {
-            (Ok(count), Ok(sum)) => *sum = sum.saturating_add(count),
-            (Err(error), _) => sum = Err(LoadError::row(key, error)),
-            (_, Err(_)) => {}
+        match count {
+            Ok(count) => sum = sum.saturating_add(count),
+            Err(error) => failure = Some(LoadError::row(key, error)),
         }
-        sum.is_ok()
+        failure.is_none()
     })?;
-    sum
+
+    match failure {
+        Some(error) => Err(error),
+        None => Ok(sum),
+    }
 }
 
 /// Decodes a value from a scan.
@@ -235,6 +250,7 @@ pub(crate) fn from_slice<T: Layout>(value: &[u8]) -> Result<T, DecodeError> {
     T::from_bytes(&bytes::Bytes::copy_from_slice(value))
 }
 
+/// Both rows of a packet, or `None` if one is missing.
 pub(crate) fn read_packet(
     source: &dyn RowSource,
     id: PacketId,

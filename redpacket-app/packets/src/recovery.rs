@@ -1,4 +1,4 @@
-//! What a shard does after it has continued from an old copy.
+//! What a shard does when it continues from an old copy, after a restore or a recovery.
 //!
 //! The two shards of a set continue from different moments, so they may disagree about the newest
 //! packets. The ledger decides where the money is. Such a packet is *voided*: it is dropped at once,
@@ -9,7 +9,9 @@
 
 use bytes::Bytes;
 use redpacket_types::SetId;
-use tercet_machine::{Layout as _, LoadError, Resumption, RowSource, StoreFailure, TimestampMs};
+use tercet_machine::{
+    Count as _, Layout as _, LoadError, Resumption, RowSource, StoreFailure, TimestampMs,
+};
 
 use crate::claim::mark_credited;
 use crate::command::Reply;
@@ -26,12 +28,13 @@ use crate::rows;
 const CHAT_NUMBERS_PER_MS: u64 = 1000;
 
 /// Skips the numbers of lost memberships and invitations, and tells the other sets of lost notices.
-pub(crate) fn resume(context: &mut CommandContext<'_>, resumption: Resumption) {
+pub(crate) fn continue_from_copy(context: &mut CommandContext<'_>, resumption: Resumption) {
     let counter = context.now().0.saturating_mul(CHAT_NUMBERS_PER_MS);
     context.rows.put(rows::chat_counter(), counter.to_bytes());
     if !resumption.is_behind {
         return;
     }
+
     note_lost_notices(context);
     let own = context.entry.shard;
     let sets = (0..=u16::MAX).map(SetId);
@@ -42,11 +45,12 @@ pub(crate) fn resume(context: &mut CommandContext<'_>, resumption: Resumption) {
     }
 }
 
+/// Records that notices may have been lost, see [`has_all_notices`].
 pub(crate) fn note_lost_notices(context: &mut CommandContext<'_>) {
     context.rows.put(rows::lost_notices(), Bytes::new());
 }
 
-/// Whether this shard has got all notices, and no other shard has forgotten one that it has sent.
+/// Whether this shard has received all notices, and no other shard has forgotten one that it has sent.
 pub(crate) fn has_all_notices(source: &dyn RowSource) -> Result<bool, LoadError> {
     Ok(source.get(&rows::lost_notices())?.is_none())
 }
@@ -58,40 +62,47 @@ pub(crate) fn void_packet(
     audited: u64,
 ) -> Result<Reply, Refusal> {
     let mut dropped: DroppedPackets = rows::get(context.rows, &rows::dropped()).unwrap_or_default();
+
     if let Some(listed) = listed
         && let Ok((packet, mut progress)) = read_packet(context, listed.packet)
         && SettledPacket::of(listed.packet, &packet, &progress) == listed
     {
+        // Only a settled packet can be dropped, so mark all its money as booked first.
         for share in 1..=listed.taken {
             mark_credited(context, listed.packet, share)?;
         }
         (_, progress) = read_packet(context, listed.packet)?;
+
         if progress.phase == PacketPhase::Live {
             close(context, listed.packet, &packet, &mut progress);
         }
         if progress.phase == PacketPhase::RefundPending {
             mark_refunded(context, listed.packet)?;
         }
+
         // `last_settled` stays, because packets that were settled earlier are not dropped yet.
         drop_packet(context, &listed, &mut dropped);
     }
+
     dropped.audited = audited;
     context.rows.put(rows::dropped(), dropped.to_bytes());
     Ok(Reply::Done)
 }
 
-/// See [`tercet_machine::Machine::describe_release`].
-pub(crate) fn describe_release(
+/// Describes the work that becomes due when the shard is activated at `now`, one line for each kind.
+pub(crate) fn describe_resumption(
     counts: &PacketCounts,
     source: &dyn RowSource,
     now: TimestampMs,
 ) -> Result<Vec<String>, StoreFailure> {
-    let [from, to] = [TimestampMs(0), now.plus(1)].map(|time| rows::from_time(rows::EXPIRY, time));
+    let from = rows::from_time(rows::EXPIRY, TimestampMs(0));
+    let to = rows::from_time(rows::EXPIRY, now.plus(1));
     let mut expired = 0_u64;
     source.scan(&from, &to, &mut |_, _| {
-        expired = expired.saturating_add(1);
+        expired.increase(1);
         true
     })?;
+
     let PacketCounts { uncredited, refunds, fen, .. } = *counts;
     let lines = [
         (expired, "packets would expire, and their rest would be refunded".to_owned()),

@@ -41,6 +41,7 @@ impl<K: Ord + Copy, V> BoundedMap<K, V> {
         if self.entries.insert(key, value).is_some() {
             return;
         }
+
         self.keys.push_back(key);
         if self.entries.len() > self.capacity
             && let Some(oldest) = self.keys.pop_front()
@@ -54,7 +55,7 @@ impl<K: Ord + Copy, V> BoundedMap<K, V> {
 struct EndedPacket {
     refusal: Refusal,
     /// The users with a share. The refusal does not apply to them.
-    holders: BTreeSet<UserId>,
+    claimants: BTreeSet<UserId>,
 }
 
 /// Final results of opens.
@@ -85,8 +86,12 @@ impl ResultCache {
         if let Some(credit) = self.claims.entries.get(&(packet, user)) {
             return Some(CachedResult::Claimed(*credit));
         }
+
         let ended = self.ended.entries.get(&packet)?;
-        if ended.holders.contains(&user) { None } else { Some(CachedResult::Ended(ended.refusal)) }
+        if ended.claimants.contains(&user) {
+            return None;
+        }
+        Some(CachedResult::Ended(ended.refusal))
     }
 
     /// Adds the share of a committed open.
@@ -94,18 +99,18 @@ impl ResultCache {
         self.claims.insert((credit.packet, credit.user), *credit);
     }
 
-    /// Adds an ended packet if `refusal` is final, and otherwise does nothing. `holders` are all
+    /// Adds an ended packet if `refusal` is final, and otherwise does nothing. `claimants` are all
     /// users with a share. The caller must read them after it got the refusal: an earlier list
     /// could miss a user, and the cache would then refuse a user that has a share.
     pub fn insert_ended(
         &mut self,
         packet: PacketId,
         refusal: Refusal,
-        holders: impl IntoIterator<Item = UserId>,
+        claimants: impl IntoIterator<Item = UserId>,
     ) {
         if refusal.is_final() {
-            let holders = holders.into_iter().collect();
-            self.ended.insert(packet, EndedPacket { refusal, holders });
+            let claimants = claimants.into_iter().collect();
+            self.ended.insert(packet, EndedPacket { refusal, claimants });
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Drops packets some time after they were settled. A packet is *settled* when it has ended and the
 //! ledger has booked all its credits and its refund. Only settled packets are dropped.
 //!
-//! All rows of the packet are deleted, also its copies in other sets. Its
-//! amounts stay in the counts of the shard and in the
-//! totals of its users. The ledger keeps the journal, and the packet's empty escrow account.
+//! All rows of the packet are deleted, and so are its copies in other sets. Its amounts stay in the
+//! counts of the shard and in the totals of its users. The ledger keeps the journal, and the packet's
+//! empty escrow account.
 //!
 //! A dropped packet must never be created again. A server creates a packet only after it has seen
 //! money in the escrow, but its command may arrive much later. So the command carries a *fence*:
@@ -12,7 +12,7 @@
 
 use bytes::Bytes;
 use redpacket_types::{PacketId, UserId};
-use tercet_machine::{Key, Layout, LoadError, RowSource, Tagged, TimestampMs};
+use tercet_machine::{Count as _, Key, Layout, LoadError, RowSource, Tagged, TimestampMs};
 
 use crate::claim::Share;
 use crate::command::{Command, Reply};
@@ -30,15 +30,20 @@ use crate::user::year_of;
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct DroppedPackets {
     /// Their part of the counts of the shard.
+    #[bilrost(1)]
     pub counts: PacketCounts,
     /// How many of them had a luckiest user of this set.
+    #[bilrost(2)]
     pub luckiest: u64,
     /// The highest [`Packet::number`].
+    #[bilrost(3)]
     pub last_number: u64,
     /// The highest [`Settled::number`]. The search for more packets to drop begins after it.
+    #[bilrost(4)]
     pub last_settled: u64,
     /// The entry up to which an audit had compared the set's journal with these packets. No later
     /// entry pays from a dropped packet.
+    #[bilrost(5)]
     pub audited: u64,
 }
 
@@ -48,30 +53,38 @@ impl Tagged for DroppedPackets {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct SettledPacket {
     /// The packet.
+    #[bilrost(1)]
     pub packet: PacketId,
     /// The number of claimed shares.
+    #[bilrost(2)]
     pub taken: u16,
     /// The luckiest user if of the same set, and the year in which the packet counts.
+    #[bilrost(3)]
     pub luckiest: Option<(UserId, u16)>,
 }
 
 impl SettledPacket {
-    /// Names a packet as it is now.
+    /// Describes a packet in its current state.
     #[must_use]
     pub fn of(id: PacketId, packet: &Packet, progress: &PacketProgress) -> Self {
-        let luckiest = progress.luckiest(packet).filter(|user| user.set() == id.set());
-        let luckiest = luckiest.map(|user| (user, year_of(progress.ended)));
+        let luckiest = match progress.luckiest(packet) {
+            Some(user) if user.set() == id.set() => Some((user, year_of(progress.ended))),
+            _ => None,
+        };
         Self { packet: id, taken: progress.taken, luckiest }
     }
 
+    /// Adds the keys of the rows that are read when the packet is dropped.
     pub(crate) fn add_keys(&self, keys: &mut Vec<Key>) {
         keys.extend([rows::packet(self.packet), rows::progress(self.packet)]);
         keys.extend((1..=self.taken.min(MAX_SHARES)).map(|share| rows::share(self.packet, share)));
-        keys.extend(self.luckiest.map(|(user, year)| rows::luckiest_in(user, year)));
+        if let Some((user, year)) = self.luckiest {
+            keys.push(rows::luckiest_in(user, year));
+        }
     }
 }
 
-/// What remains of the dropped packets.
+/// What remains of the dropped packets. Errors: the store fails, or the row is damaged.
 pub fn dropped(source: &dyn RowSource) -> Result<DroppedPackets, LoadError> {
     Ok(rows::read(source, &rows::dropped())?.unwrap_or_default())
 }
@@ -79,6 +92,8 @@ pub fn dropped(source: &dyn RowSource) -> Result<DroppedPackets, LoadError> {
 /// A command that drops the oldest packets that were settled before `before`, or `None` if there
 /// are none. An audit has checked the first `settled` packets, and no others are dropped. `audited`
 /// is as in [`DroppedPackets`].
+///
+/// Errors: the store fails, or a row is damaged.
 pub fn drop_command(
     source: &dyn RowSource,
     before: TimestampMs,
@@ -86,20 +101,26 @@ pub fn drop_command(
     audited: u64,
 ) -> Result<Option<Command>, LoadError> {
     let from = rows::settled_after(dropped(source)?.last_settled.min(settled));
-    let range = (&*from, &*rows::settled_after(settled));
-    let keys = rows::scan(source, range, ScanDirection::Forward, MAX_DROP_PACKETS, |key, _| {
-        <(u64, PacketId)>::decode(key)
-    })?;
+    let to = rows::settled_after(settled);
+    let keys =
+        rows::scan(source, &from, &to, ScanDirection::Forward, MAX_DROP_PACKETS, |key, _| {
+            <(u64, PacketId)>::decode(key)
+        })?;
+
+    // The index is in the order of settlement, so the first packet that is too new ends the search.
     let mut packets = Vec::new();
     for (_, id) in keys {
-        match read::read_packet(source, id)? {
-            Some((packet, progress)) if progress.settled.is_some_and(|it| it.at < before) => {
-                packets.push(SettledPacket::of(id, &packet, &progress));
-            }
-            _ => break,
+        let Some((packet, progress)) = read::read_packet(source, id)? else { break };
+        if progress.settled.is_none_or(|settled| settled.at >= before) {
+            break;
         }
+        packets.push(SettledPacket::of(id, &packet, &progress));
     }
-    Ok((!packets.is_empty()).then(|| Command::DropPackets { packets, audited }))
+
+    if packets.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(Command::DropPackets { packets, audited }))
 }
 
 /// Stores the progress of a packet. If the packet has just become settled, it is added to the index
@@ -137,6 +158,7 @@ pub(crate) fn drop_packets(
             dropped.last_settled = dropped.last_settled.max(settled.number);
         }
     }
+
     if dropped != before {
         dropped.audited = dropped.audited.max(audited);
         context.rows.put(rows::dropped(), dropped.to_bytes());
@@ -151,12 +173,14 @@ pub(crate) fn drop_packet(
     dropped: &mut DroppedPackets,
 ) -> Option<Settled> {
     let (view, settled) = read_settled(context, listed)?;
+
     delete_rows(context, &view, settled);
     if let Some((user, year)) = listed.luckiest {
         context.count_luckiest(user, year);
         context.rows.delete(rows::luckiest(user, year, view.id));
-        dropped.luckiest = dropped.luckiest.saturating_add(1);
+        dropped.luckiest.increase(1);
     }
+
     context.counts.drop_packet();
     dropped.counts.add_packet(&view);
     dropped.counts.drop_packet();
@@ -164,8 +188,8 @@ pub(crate) fn drop_packet(
     Some(settled)
 }
 
-/// A settled packet. Returns `None` if it is missing, is not settled,
-/// or has other rows than the command has declared.
+/// Reads a settled packet. Returns `None` if it is missing, is not settled, or has other rows than the
+/// command has declared.
 fn read_settled(
     context: &CommandContext<'_>,
     listed: &SettledPacket,
@@ -173,16 +197,22 @@ fn read_settled(
     let id = listed.packet;
     let packet = rows::get::<Packet>(context.rows, &rows::packet(id))?;
     let progress = rows::get::<PacketProgress>(context.rows, &rows::progress(id))?;
-    let settled =
-        progress.settled.filter(|_| SettledPacket::of(id, &packet, &progress) == *listed)?;
+    let settled = progress.settled?;
+    if SettledPacket::of(id, &packet, &progress) != *listed {
+        return None;
+    }
+
     let shares = (1..=listed.taken.min(MAX_SHARES))
         .map(|share| rows::get::<Share>(context.rows, &rows::share(id, share)))
         .collect::<Option<_>>()?;
     Some((PacketView { id, packet, progress, shares }, settled))
 }
 
+/// Deletes the rows of a packet and its shares, and notifies the sets that have a copy.
 fn delete_rows(context: &mut CommandContext<'_>, view: &PacketView, settled: Settled) {
-    let (id, packet) = (view.id, &view.packet);
+    let id = view.id;
+    let packet = &view.packet;
+
     let of_packet = [
         rows::packet(id),
         rows::progress(id),
@@ -191,11 +221,16 @@ fn delete_rows(context: &mut CommandContext<'_>, view: &PacketView, settled: Set
         rows::listed(rows::SENT, packet.terms.sender.0, packet.created, id),
         rows::recipient_list_entry(packet, id),
     ];
-    let of_shares = (1..).zip(&view.shares).flat_map(|(number, share)| {
-        let received = rows::listed(rows::RECEIVED, share.user.0, share.claimed, id);
-        [rows::share(id, number), rows::claim(id, share.user), received]
-    });
-    of_packet.into_iter().chain(of_shares).for_each(|key| context.rows.delete(key));
+    for key in of_packet {
+        context.rows.delete(key);
+    }
+
+    for (number, share) in (1..).zip(&view.shares) {
+        context.rows.delete(rows::share(id, number));
+        context.rows.delete(rows::claim(id, share.user));
+        context.rows.delete(rows::listed(rows::RECEIVED, share.user.0, share.claimed, id));
+    }
+
     for set in packet.audience.sets.iter().copied() {
         let shares = view.shares.iter().filter(|share| share.user.set() == set);
         let claims = shares.map(|share| (share.user, share.claimed)).collect();

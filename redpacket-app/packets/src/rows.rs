@@ -202,7 +202,7 @@ pub(crate) const fn lost_notices() -> Key {
     Bytes::from_static(&[LOST_NOTICES])
 }
 
-/// When the newest packet of `source` was created whose copy is dropped.
+/// The creation time of the newest packet of `source` whose copy was dropped.
 pub(crate) fn dropped_copies(source: SetId) -> Key {
     key!(DROPPED_COPIES, source.0)
 }
@@ -262,10 +262,12 @@ pub(crate) enum ScanDirection {
     Backward,
 }
 
-/// Parses at most `limit` rows of a range. `parse` gets the key without its tag, and the value.
+/// Parses at most `limit` rows with keys in `from..to`. `parse` gets the key without its tag, and the
+/// value.
 pub(crate) fn scan<T>(
     source: &dyn RowSource,
-    (from, to): (&[u8], &[u8]),
+    from: &[u8],
+    to: &[u8],
     direction: ScanDirection,
     limit: usize,
     parse: impl Fn(&mut Reader, &[u8]) -> Result<T, DecodeError>,
@@ -283,9 +285,14 @@ pub(crate) fn scan<T>(
         }
         failure.is_none()
     };
+
     match direction {
         ScanDirection::Forward => source.scan(from, to, &mut visit)?,
         ScanDirection::Backward => source.scan_back(from, to, &mut visit)?,
     }
-    failure.map_or(Ok(items), Err)
+
+    match failure {
+        Some(error) => Err(error),
+        None => Ok(items),
+    }
 }

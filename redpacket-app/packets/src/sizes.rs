@@ -11,6 +11,8 @@ use crate::packet::{PacketTerms, PacketType};
 use crate::refusal::Refusal;
 
 impl Command {
+    /// Checks the lengths of the command's texts and lists.
+    ///
     /// Refuses: `BadName`, `GreetingTooLong`, `CoverTooLong`, `TooManyShares`, `TooLarge`.
     pub fn check_sizes(&self) -> Result<(), Refusal> {
         match self {
@@ -18,16 +20,15 @@ impl Command {
             | Self::JoinChat { name, .. }
             | Self::OpenPacket(OpenPacket { name, .. }) => check_name(name),
             Self::CreateChat { name, owner_name, .. } => {
-                check_name(name).and(check_name(owner_name))
+                check_name(name)?;
+                check_name(owner_name)
             }
             Self::CreatePacket { terms, audience, .. } => {
                 terms.check_sizes()?;
-                require(audience.sets.len() <= MAX_CHAT_MEMBERS as usize, Refusal::TooLarge)
+                check_length(audience.sets.len(), MAX_CHAT_MEMBERS as usize)
             }
-            Self::DropPackets { packets, .. } => {
-                require(packets.len() <= MAX_DROP_PACKETS, Refusal::TooLarge)
-            }
-            Self::Tick { packets } => require(packets.len() <= MAX_TICK_PACKETS, Refusal::TooLarge),
+            Self::DropPackets { packets, .. } => check_length(packets.len(), MAX_DROP_PACKETS),
+            Self::Tick { packets } => check_length(packets.len(), MAX_TICK_PACKETS),
             Self::PutLogin { login, .. } => login.check_sizes(),
             Self::LeaveChat { .. }
             | Self::RemoveFromChat { .. }
@@ -42,33 +43,56 @@ impl Command {
 }
 
 impl PacketTerms {
+    /// Refuses: `GreetingTooLong`, `CoverTooLong`, `TooManyShares`.
     pub(crate) fn check_sizes(&self) -> Result<(), Refusal> {
-        require(self.greeting.len() <= MAX_GREETING_BYTES, Refusal::GreetingTooLong)?;
-        require(self.cover.len() <= MAX_COVER_BYTES, Refusal::CoverTooLong)?;
-        let PacketType::Exclusive { users, .. } = &self.kind else { return Ok(()) };
-        require(users.len() <= usize::from(MAX_SHARES), Refusal::TooManyShares)
+        if self.greeting.len() > MAX_GREETING_BYTES {
+            return Err(Refusal::GreetingTooLong);
+        }
+        if self.cover.len() > MAX_COVER_BYTES {
+            return Err(Refusal::CoverTooLong);
+        }
+        if let PacketType::Exclusive { users, .. } = &self.kind
+            && users.len() > usize::from(MAX_SHARES)
+        {
+            return Err(Refusal::TooManyShares);
+        }
+        Ok(())
     }
 }
 
 impl Login {
     fn check_sizes(&self) -> Result<(), Refusal> {
         let Self { username, password_hash, passkeys, sessions, .. } = self;
-        require(username.len() <= MAX_NAME_BYTES, Refusal::BadName)?;
-        require(passkeys.len() <= MAX_PASSKEYS, Refusal::TooLarge)?;
-        require(sessions.len() <= MAX_SESSIONS, Refusal::TooLarge)?;
-        let mut lengths = passkeys
-            .iter()
-            .flat_map(|key| [key.id.len(), key.public_key.len(), key.state.len(), key.device.len()])
-            .chain(sessions.iter().map(|session| session.device.len()))
-            .chain([password_hash.len()]);
-        require(lengths.all(|bytes| bytes <= MAX_LOGIN_FIELD_BYTES), Refusal::TooLarge)
+        if username.len() > MAX_NAME_BYTES {
+            return Err(Refusal::BadName);
+        }
+        check_length(passkeys.len(), MAX_PASSKEYS)?;
+        check_length(sessions.len(), MAX_SESSIONS)?;
+
+        for key in passkeys {
+            for bytes in [key.id.len(), key.public_key.len(), key.state.len(), key.device.len()] {
+                check_length(bytes, MAX_LOGIN_FIELD_BYTES)?;
+            }
+        }
+        for session in sessions {
+            check_length(session.device.len(), MAX_LOGIN_FIELD_BYTES)?;
+        }
+        check_length(password_hash.len(), MAX_LOGIN_FIELD_BYTES)
     }
 }
 
-fn check_name(name: &str) -> Result<(), Refusal> {
-    require((1..=MAX_NAME_BYTES).contains(&name.len()), Refusal::BadName)
+/// Refuses: `BadName`.
+const fn check_name(name: &str) -> Result<(), Refusal> {
+    if name.is_empty() || name.len() > MAX_NAME_BYTES {
+        return Err(Refusal::BadName);
+    }
+    Ok(())
 }
 
-const fn require(holds: bool, refusal: Refusal) -> Result<(), Refusal> {
-    if holds { Ok(()) } else { Err(refusal) }
+/// Refuses: `TooLarge`.
+const fn check_length(length: usize, max: usize) -> Result<(), Refusal> {
+    if length > max {
+        return Err(Refusal::TooLarge);
+    }
+    Ok(())
 }

@@ -5,6 +5,9 @@
 //! sends the message. The leader therefore sends overdue credits to the queue, and pending refunds
 //! directly to the ledger. It repeats this until they are marked as booked. Repetitions are
 //! harmless, because the ledger books each transfer id once.
+//!
+//! Each function reads at most `limit` items, and never more than [`MAX_SWEEP_ITEMS`]. It fails with a
+//! [`LoadError`] if the store fails, or if a row is damaged or missing.
 
 use redpacket_types::PacketId;
 use tercet_machine::{Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
@@ -63,15 +66,16 @@ fn uncredited_shares(
     older_than: TimestampMs,
     limit: usize,
 ) -> Result<Vec<(UncreditedCursor, Share)>, LoadError> {
-    let from = after.map_or_else(
-        || vec![rows::UNCREDITED],
-        |cursor| rows::after(&rows::uncredited(cursor.since, cursor.packet, cursor.share)),
-    );
+    let from = match after {
+        Some(cursor) => rows::after(&rows::uncredited(cursor.since, cursor.packet, cursor.share)),
+        None => vec![rows::UNCREDITED],
+    };
     let to = rows::from_time(rows::UNCREDITED, older_than.plus(1));
     let limit = limit.min(MAX_SWEEP_ITEMS);
-    let cursors = rows::scan(source, (&from, &to), ScanDirection::Forward, limit, |key, _| {
+    let cursors = rows::scan(source, &from, &to, ScanDirection::Forward, limit, |key, _| {
         UncreditedCursor::decode(key)
     })?;
+
     let keys: Vec<Key> =
         cursors.iter().map(|cursor| rows::share(cursor.packet, cursor.share)).collect();
     let shares = rows::read_all::<Share>(source, &keys)?;
@@ -84,6 +88,7 @@ fn read_credits(
 ) -> Result<Vec<Credit>, LoadError> {
     let keys: Vec<Key> = shares.iter().map(|(cursor, _)| rows::packet(cursor.packet)).collect();
     let packets = rows::read_all::<Packet>(source, &keys)?;
+
     let credits = shares.iter().zip(&packets).map(|((cursor, share), packet)| {
         Credit::of(cursor.packet, packet, share.user, &share.claim(cursor.share))
     });
@@ -96,15 +101,16 @@ pub fn pending_refunds(
     after: Option<ListCursor>,
     limit: usize,
 ) -> Result<Vec<Refund>, LoadError> {
-    let from = after.map_or_else(
-        || vec![rows::REFUND],
-        |cursor| rows::after(&rows::timed(rows::REFUND, cursor.at, cursor.packet)),
-    );
-    let range = (&*from, &*prefix_end(&[rows::REFUND]));
+    let from = match after {
+        Some(cursor) => rows::after(&rows::timed(rows::REFUND, cursor.at, cursor.packet)),
+        None => vec![rows::REFUND],
+    };
+    let to = prefix_end(&[rows::REFUND]);
     let limit = limit.min(MAX_SWEEP_ITEMS);
-    let ids = rows::scan(source, range, ScanDirection::Forward, limit, |key, _| {
+    let ids = rows::scan(source, &from, &to, ScanDirection::Forward, limit, |key, _| {
         ListCursor::decode(key).map(|cursor| cursor.packet)
     })?;
+
     let packets = rows::read_all::<Packet>(source, &keys_of(&ids, rows::packet))?;
     let progress = rows::read_all::<PacketProgress>(source, &keys_of(&ids, rows::progress))?;
     let refunds = ids.iter().zip(packets.iter().zip(&progress));

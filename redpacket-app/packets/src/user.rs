@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use redpacket_types::{Fen, UserId};
-use tercet_machine::{Layout, Tagged, TimestampMs};
+use tercet_machine::{Count as _, Layout, Tagged, TimestampMs};
 
 use crate::command::Reply;
 use crate::limits::{MAX_YEARS, YEAR_ZONE_MS};
@@ -15,12 +15,16 @@ use crate::rows;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct YearTotals {
     /// Number of packets sent.
+    #[bilrost(1)]
     pub sent: u64,
     /// Their amount, before refunds.
+    #[bilrost(2)]
     pub sent_fen: Fen,
     /// Number of shares opened.
+    #[bilrost(3)]
     pub received: u64,
     /// Their amount, credited or not.
+    #[bilrost(4)]
     pub received_fen: Fen,
 }
 
@@ -41,10 +45,13 @@ impl YearTotals {
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct User {
     /// The displayed name.
+    #[bilrost(1)]
     pub name: String,
     /// When the user was registered.
+    #[bilrost(2)]
     pub registered: TimestampMs,
     /// The totals of the last [`MAX_YEARS`] years in which the user sent or opened a packet.
+    #[bilrost(3)]
     pub years: BTreeMap<u16, YearTotals>,
 }
 
@@ -79,9 +86,10 @@ pub(crate) fn register(
         let is_same = existing.name == name;
         return if is_same { Ok(Reply::Done) } else { Err(Refusal::AlreadyExists) };
     }
+
     let user = User { name, registered: context.now(), years: BTreeMap::new() };
     context.rows.put(key, user.to_bytes());
-    context.counts.users = context.counts.users.saturating_add(1);
+    context.counts.users.increase(1);
     Ok(Reply::Done)
 }
 
@@ -98,21 +106,24 @@ const MARCH_TO_JANUARY_DAYS: u64 = 306;
 /// Source: Howard Hinnant, "chrono-compatible low-level date algorithms", `civil_from_days`.
 #[must_use]
 pub fn year_of(at: TimestampMs) -> u16 {
-    let days = (at.plus(YEAR_ZONE_MS).0 / DAY_MS).saturating_add(EPOCH_DAYS);
-    let (cycle, day_of_cycle) = (days / CYCLE_DAYS, days % CYCLE_DAYS);
+    let days = (at.plus(YEAR_ZONE_MS).0 / DAY_MS).plus(EPOCH_DAYS);
+    let cycle = days / CYCLE_DAYS;
+    let day_of_cycle = days % CYCLE_DAYS;
+
     // Years begin on 1 March here, so a leap day is the last day of its year. The divisors come
     // from the rule for leap years: every 4 years, not every 100, but every 400.
-    let leap_days = (day_of_cycle / 1_460)
-        .saturating_add(day_of_cycle / 146_096)
-        .saturating_sub(day_of_cycle / 36_524);
-    let year = day_of_cycle.saturating_sub(leap_days) / 365;
+    let leap_days =
+        (day_of_cycle / 1_460).plus(day_of_cycle / 146_096).minus(day_of_cycle / 36_524);
+    let year_of_cycle = day_of_cycle.minus(leap_days) / 365;
     let days_before_year =
-        year.saturating_mul(365).saturating_add(year / 4).saturating_sub(year / 100);
-    let day_of_year = day_of_cycle.saturating_sub(days_before_year);
-    let year = cycle
-        .saturating_mul(400)
-        .saturating_add(year)
-        .saturating_add(u64::from(day_of_year >= MARCH_TO_JANUARY_DAYS));
+        year_of_cycle.saturating_mul(365).plus(year_of_cycle / 4).minus(year_of_cycle / 100);
+    let day_of_year = day_of_cycle.minus(days_before_year);
+
+    // January and February belong to the next calendar year.
+    let mut year = cycle.saturating_mul(400).plus(year_of_cycle);
+    if day_of_year >= MARCH_TO_JANUARY_DAYS {
+        year.increase(1);
+    }
     u16::try_from(year).unwrap_or(u16::MAX)
 }
 

@@ -24,13 +24,13 @@ use crate::overload::{LoadMonitor, RequestClass, RunningRequest};
 pub(crate) struct AdmittedRequest {
     _running: RunningRequest,
     /// See [`crate::sets::Sets::permit_to_wait`].
-    _waiting: Option<OwnedSemaphorePermit>,
+    _wait_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl AdmittedRequest {
-    /// Holds a permit for as long as the request is processed.
-    pub(crate) fn holding(self, waiting: Option<OwnedSemaphorePermit>) -> Self {
-        Self { _waiting: waiting, ..self }
+    /// Keeps a permit for as long as the request is processed.
+    pub(crate) fn with_wait_permit(self, permit: Option<OwnedSemaphorePermit>) -> Self {
+        Self { _wait_permit: permit, ..self }
     }
 }
 
@@ -45,7 +45,7 @@ fn rate_limit_key(address: IpAddr) -> Option<IpAddr> {
         }
         address => address,
     };
-    (!key.is_loopback()).then_some(key)
+    if key.is_loopback() { None } else { Some(key) }
 }
 
 /// The operator's rate limits. 0 means no limit.
@@ -93,7 +93,8 @@ impl AdmissionControl {
 
     /// Counts a request of `address`. Errors: `Busy` if the address has reached its rate limit.
     pub(crate) fn check_address(&self, address: IpAddr) -> Result<(), Failure> {
-        rate_limit_key(address).map_or(Ok(()), |key| self.addresses.check(&key))
+        let Some(key) = rate_limit_key(address) else { return Ok(()) };
+        self.addresses.check(&key)
     }
 
     /// Counts the registration of a new user. It has limits of its own, because users are kept
@@ -109,10 +110,12 @@ impl AdmissionControl {
 
     /// Counts an attempt to sign in or to recover an account. Errors: `Busy`.
     pub(crate) fn check_sign_in(&self, address: Option<IpAddr>) -> Result<(), Failure> {
-        address.and_then(rate_limit_key).map_or(Ok(()), |key| self.sign_ins_by_address.check(&key))
+        let Some(key) = address.and_then(rate_limit_key) else { return Ok(()) };
+        self.sign_ins_by_address.check(&key)
     }
 
-    /// Admits a request. `subject` is the id of the packet or order that it is about, or empty. Errors: `Busy`.
+    /// Admits a request. `subject` is the id of the packet or order that it is about, or empty. Errors:
+    /// `Busy`.
     pub(crate) fn admit(
         &self,
         class: RequestClass,
@@ -129,17 +132,22 @@ impl AdmissionControl {
             self.load.record_refusal();
             return Err(Failure::Busy { after_ms });
         }
-        Ok(AdmittedRequest { _running: running, _waiting: None })
+        Ok(AdmittedRequest { _running: running, _wait_permit: None })
     }
 
+    /// When the client should retry, or `None` if the request is admitted. A request without a `visit`
+    /// bypasses the waiting room.
     fn time_to_wait_ms(&self, visit: Option<Visit>) -> Option<u64> {
         if self.load.running() > MAX_REQUESTS_IN_FLIGHT {
             return Some(BUSY_RETRY_AFTER_MS);
         }
 
         let delay = self.load.delay();
-        let wait = self.waiting_room.lock().enter(visit?, delay, Instant::now()).err()?;
-        Some(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX))
+        let entered = self.waiting_room.lock().enter(visit?, delay, Instant::now());
+        match entered {
+            Ok(()) => None,
+            Err(wait) => Some(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)),
+        }
     }
 
     /// The requests of each class that were refused for lack of capacity since the start.

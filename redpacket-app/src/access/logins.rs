@@ -19,6 +19,7 @@ use crate::limits::{
 };
 use crate::sets::SetShards;
 
+/// The logins of the users of one set.
 pub(crate) struct Logins {
     shards: Arc<SetShards>,
     session_ms: u64,
@@ -52,12 +53,14 @@ impl Logins {
             });
             let (stored, now) = read.await?;
             let stored = stored.unwrap_or_default();
+
             let mut login = stored.clone();
             login.sessions.retain(|session| now < session.ends);
             change(&mut login, now)?;
             if login == stored {
                 return Ok(());
             }
+
             login.revision += 1;
             let command = Command::PutLogin { user, login: Box::new(login) };
             let applied = shard.propose(&command, COMMAND_TIMEOUT).await?;
@@ -71,6 +74,7 @@ impl Logins {
                 other => return Err(unexpected(&other)),
             }
         }
+
         Err(Failure::Unknown("the account was changed by other requests: retry".to_owned()))
     }
 
@@ -82,11 +86,15 @@ impl Logins {
         device: &str,
         mut change: impl FnMut(&mut Login) -> Result<(), Failure>,
     ) -> Result<UserSession, Failure> {
-        let (id, mut ends) = (rand::random(), TimestampMs(0));
+        let id = rand::random();
+        let mut ends = TimestampMs(0);
+
         let update = self.update(user, |login, began| {
+            // An earlier attempt of this update has succeeded.
             if login.sessions.iter().any(|session| session.id == id) {
                 return Ok(());
             }
+
             change(login)?;
             ends = began.plus(self.session_ms);
             login.sessions.push(LoginSession { id, device: device_name(device), began, ends });
@@ -117,11 +125,13 @@ impl Logins {
         if self.is_active_locally(session)? {
             return Ok(());
         }
+
         // The session may have begun on a node that is ahead of this one.
         self.shards.packets.catch_up().await?;
         if self.is_active_locally(session)? {
             return Ok(());
         }
+
         self.ended.lock().put(session.id, ());
         Err(RequestError::BadToken.into())
     }

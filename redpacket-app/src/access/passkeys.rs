@@ -53,26 +53,36 @@ pub struct PublicOrigin {
     host: String,
 }
 
-impl FromStr for PublicOrigin {
-    type Err = String;
+/// The text is not an origin that passkeys can be bound to.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "write https://NAME[:PORT] or http://localhost:PORT, without a path or a default port; \
+     browsers allow no passkeys on IP addresses"
+)]
+pub struct InvalidOrigin;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for PublicOrigin {
+    type Err = InvalidOrigin;
+
+    fn from_str(text: &str) -> Result<Self, InvalidOrigin> {
         let url = text.trim_end_matches('/').to_ascii_lowercase();
         let uri: Uri = url.parse().unwrap_or_default();
         let host = uri.host().unwrap_or_default().to_owned();
         let is_domain_name = !host.starts_with('[')
             && host.parse::<std::net::IpAddr>().is_err()
             && AsciiDomain::try_from(host.clone()).is_ok();
+
+        // The text must be exactly the origin as a browser writes it.
         let scheme =
             if url.starts_with("http://") && host == "localhost" { "http" } else { "https" };
-        let port = uri.port_u16().filter(|port| *port != 443);
-        let port = port.map_or_else(String::new, |port| format!(":{port}"));
-        if is_domain_name && url == format!("{scheme}://{host}{port}") {
-            return Ok(Self { url, host });
+        let port = match uri.port_u16() {
+            None | Some(443) => String::new(),
+            Some(port) => format!(":{port}"),
+        };
+        if !is_domain_name || url != format!("{scheme}://{host}{port}") {
+            return Err(InvalidOrigin);
         }
-        Err("write https://NAME[:PORT] or http://localhost:PORT, without a path or a default \
-             port; browsers allow no passkeys on IP addresses"
-            .to_owned())
+        Ok(Self { url, host })
     }
 }
 
@@ -88,8 +98,10 @@ pub(crate) struct PasskeyChallenge {
 /// The state that the first request of a ceremony passes to the second one.
 #[derive(bilrost::Message)]
 struct CeremonyState {
+    #[bilrost(1)]
     issued: TimestampMs,
     /// The encoded server state of `webauthn_rp`.
+    #[bilrost(2)]
     state: Bytes,
 }
 
@@ -116,6 +128,7 @@ impl Passkeys {
     ) -> Result<PasskeyChallenge, Failure> {
         let (_, relying_party) = self.relying_party()?;
         check_passkey_limit(login)?;
+
         let handle = UserHandle::from(user.0.to_be_bytes());
         let name = Username::try_from(login.username.as_str()).map_err(rejected)?;
         let entity = PublicKeyCredentialUserEntity { name, id: &handle, display_name: None };
@@ -127,6 +140,7 @@ impl Passkeys {
             PublicKeyCredentialCreationOptions::passkey(&relying_party, entity, existing.collect());
         // Many phones lack this extension. Each sign-in requires user verification anyway.
         options.extensions.cred_protect = CredProtect::None;
+
         let (server, client) = options.start_ceremony().map_err(rejected)?;
         // Bind the ceremony to the password hash, so that a password change invalidates it.
         let ceremony = self.sign(&login.password_hash, server.encode().map_err(rejected)?);
@@ -138,12 +152,14 @@ impl Passkeys {
         &self,
         logins: &Logins,
         user: UserId,
-        (ceremony, credential): (&str, &Value),
+        ceremony: &str,
+        credential: &Value,
         device: &str,
     ) -> Result<(), Failure> {
         let password_hash = logins.get(user).await?.password_hash;
         let ceremony = self.verify(&password_hash, ceremony)?;
         let passkey = self.verify_registration(user, &ceremony, credential, device)?;
+
         let update = logins.update(user, |login, _| {
             check_unchanged(login, &password_hash)?;
             if login.passkeys.iter().all(|existing| existing.id != passkey.id) {
@@ -167,6 +183,7 @@ impl Passkeys {
             RegistrationServerState::<16>::decode(&ceremony.state[..]).map_err(rejected)?;
         let registration =
             Registration::from_json_relaxed(credential.to_string().as_bytes()).map_err(rejected)?;
+
         let options = RegistrationVerificationOptions::<&str, &str> {
             allowed_origins: &[origin],
             error_on_unsolicited_extensions: false,
@@ -177,7 +194,9 @@ impl Passkeys {
         if handle != UserHandle::from(user.0.to_be_bytes()) {
             return Err(rejected("the ceremony belongs to another user"));
         }
-        let (Ok(public_key), Ok(state)) = (public_key.encode(), state.encode());
+
+        let Ok(public_key) = public_key.encode();
+        let Ok(state) = state.encode();
         Ok(Passkey {
             id: Bytes::copy_from_slice(id.as_ref()),
             public_key: public_key.into(),
@@ -201,7 +220,8 @@ impl Passkeys {
     pub(crate) async fn finish_sign_in(
         &self,
         sets: &Sets,
-        (ceremony, credential): (&str, &Value),
+        ceremony: &str,
+        credential: &Value,
         device: &str,
     ) -> Result<UserSession, Failure> {
         let ceremony = self.verify(SIGN_IN_PURPOSE, ceremony)?;
@@ -211,10 +231,12 @@ impl Passkeys {
         let Ok(handle) = response.response().user_handle().encode();
         let user = UserId(u128::from_be_bytes(handle));
         let id = Bytes::copy_from_slice(response.raw_id().as_ref());
+
         if !sets.exists(user.set()).await? {
             return Err(rejected("unknown passkey"));
         }
         let set = sets.home::<Access>(user.set()).await?;
+
         let session = set.logins.begin_session(user, device, |login| {
             let passkey = login.passkeys.iter_mut().find(|passkey| passkey.id == id);
             let passkey = passkey.ok_or_else(|| rejected("unknown passkey"))?;
@@ -234,6 +256,7 @@ impl Passkeys {
         if ceremony.issued <= passkey.last_challenge {
             return Err(rejected("the challenge was used before"));
         }
+
         let server =
             DiscoverableAuthenticationServerState::decode(&ceremony.state[..]).map_err(rejected)?;
         let state = <[u8; 7]>::try_from(&passkey.state[..]).map_err(rejected)?;
@@ -244,12 +267,14 @@ impl Passkeys {
             DynamicState::decode(state).map_err(rejected)?,
         )
         .map_err(rejected)?;
+
         let options = AuthenticationVerificationOptions::<&str, &str> {
             allowed_origins: &[origin],
             error_on_unsolicited_extensions: false,
             ..AuthenticationVerificationOptions::default()
         };
         server.verify(&relying_party, response, &mut credential, &options).map_err(rejected)?;
+
         let Ok(state) = credential.dynamic_state().encode();
         passkey.state = Bytes::copy_from_slice(&state);
         passkey.last_challenge = ceremony.issued;
@@ -274,10 +299,14 @@ impl Passkeys {
 
     fn verify(&self, purpose: &[u8], ceremony: &str) -> Result<CeremonyState, Failure> {
         let bytes = URL_SAFE_NO_PAD.decode(ceremony).map_err(rejected)?;
-        let signed = bytes.split_first_chunk::<32>().filter(|(signature, body)| {
-            self.key.verifies(&[&Sha256::digest(purpose), body], &signature[..])
-        });
-        let (_, body) = signed.ok_or_else(|| rejected("the ceremony has a wrong signature"))?;
+        let body = match bytes.split_first_chunk::<32>() {
+            Some((signature, body))
+                if self.key.verifies(&[&Sha256::digest(purpose), body], signature) =>
+            {
+                body
+            }
+            _ => return Err(rejected("the ceremony has a wrong signature")),
+        };
         CeremonyState::from_bytes(&Bytes::copy_from_slice(body)).map_err(rejected)
     }
 }

@@ -30,7 +30,7 @@ pub(crate) struct PasswordVerifier {
 pub(crate) struct HashingLimits {
     /// Limits concurrent hashing, which is memory-intensive.
     hashing: Arc<Semaphore>,
-    /// Limits the waiting requests, because each of them holds a permit of admission control that
+    /// Limits the waiting requests, because each of them occupies a slot of admission control that
     /// other requests need.
     waiting: Semaphore,
 }
@@ -64,6 +64,7 @@ impl PasswordVerifier {
         password: &str,
     ) -> Result<bool, Failure> {
         let is_correct = hash_matches(self.acquire_permit().await?, stored, password).await?;
+
         let attempt = PasswordAttempt { counter, compared_with: None, is_correct };
         match submit_attempt(&self.ledger_writer, attempt).await {
             Ok(()) => Ok(true),
@@ -82,13 +83,13 @@ impl PasswordVerifier {
 
     /// Waits for permission to compute one hash. Errors: `Busy`.
     async fn acquire_permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
-        let busy = || Failure::Busy { after_ms: BUSY_RETRY_AFTER_MS };
-        let _waiting = self.limits.waiting.try_acquire().map_err(|_| busy())?;
-        match timeout(PASSWORD_PERMIT_TIMEOUT, Arc::clone(&self.limits.hashing).acquire_owned())
-            .await
-        {
+        const BUSY: Failure = Failure::Busy { after_ms: BUSY_RETRY_AFTER_MS };
+
+        let Ok(_waiting) = self.limits.waiting.try_acquire() else { return Err(BUSY) };
+        let acquire = Arc::clone(&self.limits.hashing).acquire_owned();
+        match timeout(PASSWORD_PERMIT_TIMEOUT, acquire).await {
             Ok(Ok(permit)) => Ok(permit),
-            _ => Err(busy()),
+            _ => Err(BUSY),
         }
     }
 }
@@ -111,7 +112,9 @@ async fn hash_matches(
     stored: &Bytes,
     password: &str,
 ) -> Result<bool, Failure> {
-    let (stored, password) = (stored.clone(), password.to_owned());
+    let stored = stored.clone();
+    let password = password.to_owned();
+
     run_blocking(permit, move || {
         let stored = std::str::from_utf8(&stored).map_err(|_| Error::PhcStringField)?;
         let stored = PhcString::new(stored)?;
@@ -132,10 +135,11 @@ async fn run_blocking<T: Send + 'static>(
         drop(permit);
         result
     });
-    let failed =
-        |reason: String| Failure::NotApplied(format!("cannot check the password: {reason}"));
-    let result = result.await.map_err(|error| failed(error.to_string()))?;
-    result.map_err(|error| failed(error.to_string()))
+    result.await.map_err(hashing_failure)?.map_err(hashing_failure)
+}
+
+fn hashing_failure(cause: impl std::fmt::Display) -> Failure {
+    Failure::NotApplied(format!("cannot check the password: {cause}"))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Credentials of programs, which are trusted backend clients. A program may use the ledger's
 //! service, fund wallets and act for every user.
 //!
-//! A credential has the form `NAME.SECRET`. Each file that is given with `--program-key-file` holds one.
+//! A credential has the form `NAME.SECRET`. Each file that is given with `--program-key-file` contains one.
 //! A program sends it as `authorization: Bearer NAME.SECRET`.
 //!
 //! Each program has its own credential, so that it can be revoked separately and the log can name
@@ -14,31 +14,30 @@ use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
 
-use crate::keys::{check_secret, read_secret};
+use crate::keys::{SecretError, check_secret, read_secret};
 
 /// The SHA-256 of each credential, by the program's name.
 #[derive(Clone, Default)]
 pub(crate) struct ProgramCredentials(Arc<BTreeMap<String, [u8; 32]>>);
 
 impl ProgramCredentials {
-    /// Reads one credential from each file. An error is a message for the operator.
-    pub(crate) fn read(files: &[PathBuf]) -> Result<Self, String> {
+    /// Reads one credential from each file. Errors: as [`read_secret`] and [`check_secret`];
+    /// `MalformedCredential`, `DuplicateProgram`.
+    pub(crate) fn read(files: &[PathBuf]) -> Result<Self, SecretError> {
         let mut programs = BTreeMap::new();
         for file in files {
-            let (credential, source) = (read_secret(file)?, file.display().to_string());
-            let Some((name, secret)) =
-                credential.split_once('.').filter(|(name, _)| !name.is_empty())
-            else {
-                return Err(format!(
-                    "{source}: a credential is the program's name, a dot and a secret, such as the output \
-                     of `echo \"reports.$(openssl rand -hex 32)\"`"
-                ));
+            let credential = read_secret(file)?;
+            let (name, secret) = match credential.split_once('.') {
+                Some((name, secret)) if !name.is_empty() => (name, secret),
+                _ => return Err(SecretError::MalformedCredential { file: file.clone() }),
             };
-            check_secret(secret, &source)?;
+            check_secret(secret, &file.display().to_string())?;
+
             if programs.insert(name.to_owned(), digest(&credential)).is_some() {
-                return Err(format!(
-                    "{source}: there are two credentials for the program {name:?}: use another name"
-                ));
+                return Err(SecretError::DuplicateProgram {
+                    file: file.clone(),
+                    name: name.to_owned(),
+                });
             }
         }
         Ok(Self(Arc::new(programs)))
@@ -46,10 +45,12 @@ impl ProgramCredentials {
 
     /// The name of the program with this credential.
     pub(crate) fn find(&self, credential: &str) -> Option<&str> {
-        let (name, expected_digest) = self.0.get_key_value(credential.split_once('.')?.0)?;
+        let (name, _) = credential.split_once('.')?;
+        let (name, expected_digest) = self.0.get_key_value(name)?;
+
         // No constant-time comparison is needed: the timing of comparing two digests reveals
         // nothing about the secret.
-        (*expected_digest == digest(credential)).then_some(name.as_str())
+        if *expected_digest == digest(credential) { Some(name) } else { None }
     }
 }
 
@@ -96,7 +97,7 @@ mod tests {
             (&reports, "two credentials for the program \"reports\""),
         ] {
             let result = ProgramCredentials::read(&[files[0].clone(), file("wrong", text)]);
-            let error = result.err().expect("it is refused");
+            let error = result.err().expect("it is refused").to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -83,6 +83,7 @@ impl SessionTokens {
         let Some(token) = token else {
             return if self.is_open_registration { Ok(None) } else { Err(RequestError::BadToken) };
         };
+
         match self.decode(token) {
             Some(session) if now < session.ends => Ok(Some(session)),
             _ if self.programs.find(token).is_some() => Ok(None),
@@ -107,6 +108,7 @@ impl SessionTokens {
         if !self.key.verifies(&[&body[..]], signature) {
             return None;
         }
+
         let (user, rest) = body.split_first_chunk::<16>()?;
         let (ends, id) = rest.split_first_chunk::<8>()?;
         Some(UserSession {

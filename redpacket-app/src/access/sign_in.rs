@@ -12,14 +12,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use redpacket_ledger::{AccountId, PasswordCheck};
-use redpacket_packets::{Command, SetId};
-use redpacket_packets::{Login, Refusal, UserId};
+use redpacket_packets::{Command, Login, Refusal, SetId, UserId};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
 use crate::access::session::UserSession;
 use crate::access::{Access, AccessNode};
-use crate::failure::{Failure, RequestError, after_commit};
+use crate::failure::{self, Failure, RequestError, after_commit};
 use crate::ids::derive_id;
 use crate::limits::{ACCOUNT_PASSWORD_CHARS, SIGN_IN_COUNT_SLOTS, USERNAME_BYTES};
 use crate::pay::payment_passwords::check_strength;
@@ -49,7 +48,8 @@ pub(crate) struct SignInForm {
 impl SignInForm {
     /// The user whom the form names, if that user exists. It is not authenticated.
     pub(crate) fn named_user(&self, node: &AccessNode) -> Option<UserId> {
-        node.sets.find_username_locally(&parse_username(&self.username).ok()?).ok()?
+        let username = parse_username(&self.username).ok()?;
+        node.sets.find_username_locally(&username).ok().flatten()
     }
 }
 
@@ -66,31 +66,36 @@ pub(crate) async fn sign_up(
     check_new_password(&form.password, &username)?;
     let recovery_hash = recovery_hash(&form.recovery_code)?;
     node.check_funding(form.fund_fen, None)?;
-    // The row of a username stays, so everything that could refuse the user is checked first.
+    // A username is never freed, so everything that could refuse the user is checked first.
     Command::RegisterUser { user: UserId(0), name: form.name.clone() }.check_sizes()?;
     node.admission.check_new_user(address)?;
+
     let user = node.sets.claim_username(&username).await?;
     let set = node.sets.home::<Access>(user.set()).await?;
+
     // The username is taken only once its user has a login. Until then, any sign-up completes it.
     let login = set.logins.get(user).await?;
-    if login.revision > 0 && login.recovery_hash != recovery_hash {
-        return Err(Refusal::UsernameTaken.into());
-    }
-    // A repeat has the same password. Otherwise the recovery code would be a second password.
-    let counter = username_attempt_counter(&username);
-    if login.revision > 0
-        && !set.account_passwords.verify(counter, &login.password_hash, &form.password).await?
-    {
-        return Err(Refusal::UsernameTaken.into());
-    }
-    let password_hash = set.account_passwords.hash(&form.password).await?;
-    // The login is written last, so an account with a login is always complete.
-    match set.red_packet.register(user, &form.name, form.fund_fen).await {
-        Err(failure) if failure == Refusal::AlreadyExists.into() => {
-            Err(Refusal::UsernameTaken.into())
+    if login.revision > 0 {
+        if login.recovery_hash != recovery_hash {
+            return Err(Refusal::UsernameTaken.into());
         }
-        registered => registered,
-    }?;
+        // A repeat has the same password. Otherwise the recovery code would be a second password.
+        let counter = username_attempt_counter(&username);
+        if !set.account_passwords.verify(counter, &login.password_hash, &form.password).await? {
+            return Err(Refusal::UsernameTaken.into());
+        }
+    }
+
+    // The login is written last, so an account with a login is always complete.
+    let password_hash = set.account_passwords.hash(&form.password).await?;
+    match set.red_packet.register(user, &form.name, form.fund_fen).await {
+        Ok(()) => {}
+        Err(failure) if failure == Refusal::AlreadyExists.into() => {
+            return Err(Refusal::UsernameTaken.into());
+        }
+        Err(failure) => return Err(failure),
+    }
+
     let session = set.logins.begin_session(user, &form.device, |login| {
         // Revision 0 means that no login is stored yet.
         if login.revision == 0 {
@@ -113,7 +118,9 @@ pub(crate) async fn sign_in(
 ) -> Result<UserSession, Failure> {
     let username = parse_username(&form.username)?;
     node.admission.check_sign_in(address)?;
+
     let (set, user_and_login) = find_login(node, &username).await?;
+    // The password is verified even for an unknown username, so that both take equally long.
     let hash = match &user_and_login {
         Some((_, login)) => login.password_hash.clone(),
         None => Bytes::from_static(UNMATCHABLE_HASH.as_bytes()),
@@ -122,7 +129,11 @@ pub(crate) async fn sign_in(
         .account_passwords
         .verify(username_attempt_counter(&username), &hash, &form.password)
         .await?;
-    let (user, _) = user_and_login.filter(|_| is_match).ok_or(RequestError::SignInFailed)?;
+
+    let user = match user_and_login {
+        Some((user, _)) if is_match => user,
+        _ => return Err(RequestError::SignInFailed.into()),
+    };
     set.logins.begin_session(user, &form.device, |login| check_unchanged(login, &hash)).await
 }
 
@@ -140,8 +151,10 @@ pub(crate) async fn recover(
     check_new_password(&form.password, &username)?;
     let (code_hash, new_code_hash) = recovery_hashes(&form.recovery_code, &form.new_recovery_code)?;
     node.admission.check_sign_in(address)?;
+
     let (set, found) = find_login(node, &username).await?;
     let (user, found) = found.ok_or(RequestError::RecoveryCodeWrong)?;
+
     let session = if found.recovery_hash == code_hash {
         let password_hash = set.account_passwords.hash(&form.password).await?;
         let now = node.now();
@@ -162,9 +175,10 @@ pub(crate) async fn recover(
         });
         session.await?
     } else {
-        // A repeat has the code and the password that were set. With the code alone, its holder
-        // could enter without using it up.
-        let (counter, hash) = (session_attempt_counter(user), &found.password_hash);
+        // A repeat has the code and the password that were set. Otherwise anybody with the new code
+        // alone could sign in without using it up.
+        let counter = session_attempt_counter(user);
+        let hash = &found.password_hash;
         if found.recovery_hash != new_code_hash
             || !set.account_passwords.verify(counter, hash, &form.password).await?
         {
@@ -172,6 +186,7 @@ pub(crate) async fn recover(
         }
         set.logins.begin_session(user, &form.device, |login| check_unchanged(login, hash)).await?
     };
+
     set.account_passwords.clear_attempts(username_attempt_counter(&username)).await;
     set.account_passwords.clear_attempts(session_attempt_counter(user)).await;
     Ok(session)
@@ -185,12 +200,17 @@ async fn find_login(
 ) -> Result<(Arc<Access>, Option<(UserId, Login)>), Failure> {
     let Some(user) = node.sets.find_username(username).await? else {
         let number = derive_id(&[username.as_bytes()]) % u128::from(node.sets.count().max(1));
-        return Ok((node.sets.home(SetId(u16::try_from(number).unwrap_or(0))).await?, None));
+        let set = SetId(u16::try_from(number).unwrap_or(0));
+        return Ok((node.sets.home(set).await?, None));
     };
+
     let set = node.sets.home::<Access>(user.set()).await?;
     let login = set.logins.get(user).await?;
     // A sign-up that was interrupted has no login yet.
-    Ok((set, (login.revision > 0).then_some((user, login))))
+    if login.revision == 0 {
+        return Ok((set, None));
+    }
+    Ok((set, Some((user, login))))
 }
 
 /// Checks the password of a signed-in user, before a change of credentials. Returns the login.
@@ -211,13 +231,15 @@ pub(crate) async fn confirm(set: &Access, user: UserId, password: &str) -> Resul
 /// `AccountPasswordWeak`.
 pub(crate) async fn change_password(
     set: &Access,
-    (user, current_session): (UserId, Option<u128>),
+    user: UserId,
+    current_session: Option<u128>,
     password: &str,
     new_password: &str,
 ) -> Result<(), Failure> {
     let confirmed = confirm(set, user, password).await?;
     check_new_password(new_password, &confirmed.username)?;
     let hash = set.account_passwords.hash(new_password).await?;
+
     let update = set.logins.update(user, |login, _| {
         // The new hash is already stored if an earlier attempt of this update has succeeded.
         if login.password_hash != hash {
@@ -229,6 +251,7 @@ pub(crate) async fn change_password(
         Ok(())
     });
     update.await?;
+
     set.account_passwords.clear_attempts(username_attempt_counter(&confirmed.username)).await;
     Ok(())
 }
@@ -238,12 +261,14 @@ pub(crate) async fn change_password(
 pub(crate) async fn replace_recovery_code(
     set: &Access,
     user: UserId,
-    (password, pay_password): (&str, &str),
+    password: &str,
+    pay_password: &str,
     new_code: &str,
 ) -> Result<(), Failure> {
     let new_code_hash = recovery_hash(new_code)?;
     let confirmed = confirm(set, user, password).await?;
     set.pay.passwords.check_if_set(user, pay_password).await?;
+
     let update = set.logins.update(user, |login, _| {
         check_unchanged(login, &confirmed.password_hash)?;
         login.recovery_hash = new_code_hash;
@@ -260,11 +285,13 @@ pub(crate) async fn replace_recovery_code(
 pub(crate) async fn reset_pay_password(
     set: &Access,
     user: UserId,
-    (code, new_code): (&str, &str),
+    code: &str,
+    new_code: &str,
     pay_password: &str,
 ) -> Result<(), Failure> {
     check_strength(pay_password)?;
     let (code_hash, new_code_hash) = recovery_hashes(code, new_code)?;
+
     let mut is_unfinished = false;
     let use_code = set.logins.update(user, |login, now| {
         if login.recovery_hash == code_hash {
@@ -278,15 +305,17 @@ pub(crate) async fn reset_pay_password(
         Ok(())
     });
     use_code.await?;
+
     if !is_unfinished {
         // The repeat of a complete reset has the password that was set, and changes nothing.
-        return set.pay.passwords.check(user, pay_password).await.map_err(|failure| {
-            let is_wrong = [RequestError::PasswordWrong, RequestError::PasswordMissing]
-                .into_iter()
-                .any(|error| failure == error.into());
-            if is_wrong { RequestError::RecoveryCodeWrong.into() } else { failure }
-        });
+        return match set.pay.passwords.check(user, pay_password).await {
+            Err(Failure::Refused(failure::Refusal::Request(
+                RequestError::PasswordWrong | RequestError::PasswordMissing,
+            ))) => Err(RequestError::RecoveryCodeWrong.into()),
+            checked => checked,
+        };
     }
+
     set.pay.passwords.reset(user, pay_password).await.map_err(after_commit)?;
     let finish = set.logins.update(user, |login, _| {
         login.unfinished_reset = [0; 32];
@@ -297,8 +326,12 @@ pub(crate) async fn reset_pay_password(
 
 /// The hashes of a code and of its replacement. Refuses: `RecoveryCodeWrong`, `RecoveryCodeReused`.
 fn recovery_hashes(code: &str, new_code: &str) -> Result<([u8; 32], [u8; 32]), RequestError> {
-    let hashes = (recovery_hash(code)?, recovery_hash(new_code)?);
-    if hashes.0 == hashes.1 { Err(RequestError::RecoveryCodeReused) } else { Ok(hashes) }
+    let code_hash = recovery_hash(code)?;
+    let new_code_hash = recovery_hash(new_code)?;
+    if code_hash == new_code_hash {
+        return Err(RequestError::RecoveryCodeReused);
+    }
+    Ok((code_hash, new_code_hash))
 }
 
 /// Checks that the password has not changed since it was verified. Refuses: `SignInFailed`.

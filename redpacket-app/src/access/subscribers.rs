@@ -1,4 +1,4 @@
-//! Subscribers: phones that hold an event stream open at this node.
+//! Subscribers: phones with an open event stream at this node.
 //!
 //! The number of streams of a user is limited. A new stream evicts the oldest instead of being
 //! refused, because a phone that has changed its network cannot close its old connection, which
@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use redpacket_packets::UserId;
+use tercet_machine::Count as _;
 use tokio::sync::watch;
 
 use crate::failure::Failure;
@@ -49,6 +50,7 @@ impl Subscribers {
         if streams.count >= MAX_SUBSCRIBERS || user_stream_count >= max_per_user {
             return Err(Failure::Busy { after_ms: RETRY_AFTER_MS });
         }
+
         streams.count += 1;
         let is_replaced = watch::Sender::new(false);
         let user_streams = streams.by_user.entry(user).or_default();
@@ -57,6 +59,7 @@ impl Subscribers {
             oldest.send_replace(true);
         }
         drop(streams);
+
         Ok(Subscriber { subscribers: self.clone(), user, is_replaced })
     }
 
@@ -77,7 +80,7 @@ impl Subscriber {
 impl Drop for Subscriber {
     fn drop(&mut self) {
         let mut streams = self.subscribers.streams.lock();
-        streams.count = streams.count.saturating_sub(1);
+        streams.count.decrease(1);
         if let Some(user_streams) = streams.by_user.get_mut(&self.user) {
             user_streams.retain(|flag| !flag.same_channel(&self.is_replaced));
             if user_streams.is_empty() {

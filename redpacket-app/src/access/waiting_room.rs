@@ -1,20 +1,20 @@
-//! The waiting room: who is let in while a node has more people than it can serve.
+//! The waiting room: decides which requests are admitted while a node is overloaded.
 //!
 //! ```text
-//!  request ─> has a pass for this packet ─────────────────────────────────> in
+//!  request ─> has a pass for this packet ─────────────────────────────────> admitted
 //!                 └─ takes a number ─> the number is called ─> gets a pass ─┘
-//!                                          └─ not yet: keeps it, and is told when to come back
+//!                                          └─ not yet: keeps the number, and is told when to retry
 //! ```
 //!
-//! As in WeChat's DAGOR, the unit is a person's whole task and not a single call, and the rate of
-//! admission follows the delay of the run queues. DAGOR ranks people by a hash. Here they take numbers,
-//! so nobody waits much longer than those who came before.
+//! As in WeChat's DAGOR, the unit of admission is a person's whole task and not a single call, and the
+//! rate of admission follows the delay of the run queues. DAGOR ranks people by a hash. Here they take
+//! numbers, so nobody waits much longer than those who came before.
 //!
-//! People come back up to ten seconds after their number was called, or never. So a token bucket keeps the
-//! real entries at the rate: it spreads a burst of latecomers, and gives unused turns to whoever asks.
+//! People retry up to ten seconds after their number was called, or never. So a token bucket keeps the
+//! actual admissions at the rate: it spreads a burst of late retries, and gives unused turns to whoever asks.
 //!
-//! There are two lines. That of the senders slows down first, because each new packet makes a whole chat
-//! tap. So a packet that was let in can be opened by everybody.
+//! There are two lines: one for sends, and one for taps and lists. The senders are throttled first, because
+//! each new packet makes a whole chat tap. So a packet that was admitted can be opened by everybody.
 
 use std::time::Duration;
 
@@ -32,18 +32,20 @@ use crate::overload::RequestClass;
 /// The cost of a send shows only seconds later, when people tap. So its line reacts slowly.
 const SENDERS: Pacing = Pacing { max_delay: MAX_DELAY_FOR_SENDS, change_per_s: 0.1, min_rate: 1.0 };
 const TAPPERS: Pacing = Pacing { max_delay: MAX_DELAY_FOR_TAPS, change_per_s: 0.3, min_rate: 20.0 };
-/// Taps alone can fill a node. One person may still send for this many who tap.
+/// Taps alone can saturate a node. Even then, one send is admitted for this many taps.
 const MAX_TAPS_PER_SEND: f64 = 100.0;
-/// The rate falls at most this many times as fast as it begins to rise.
+/// The rate falls at most this many times as fast as it rises when there is no delay.
 const MAX_EXCESS: f64 = 3.0;
-/// It rises this many times as fast while the node is calm. More would flood the node before the taps show.
-const CALM_HASTE: f64 = 3.0;
-/// When a person comes back whose number is called, but who finds no turn left.
+/// The rate rises this many times as fast while the node is calm. A higher factor would overload the
+/// node before the taps on the new packets arrive.
+const CALM_SPEEDUP: f64 = 3.0;
+/// Retry-after time of a person whose number is called, but for whom the token bucket is empty.
 const LATECOMER_WAIT: Duration = Duration::from_secs(1);
-/// A rate that is this many times what people use is no limit any more.
+/// A rate counts as unused if it is more than this many times the rate at which people enter.
 const UNUSED_FACTOR: f64 = 3.0;
-/// A line that takes this long tolerates twice the delay, up to `MAX_TOLERANCE` times. A packet makes work for
-/// all nodes, so the busiest would otherwise stop its own senders for the sake of the others'.
+/// A line whose wait is this long tolerates twice the delay, and a longer one up to `MAX_TOLERANCE` times
+/// the delay. A packet causes work on all nodes, so the busiest node would otherwise starve its own
+/// senders in favour of those of the other nodes.
 const PATIENCE_S: f64 = 100.0;
 const MAX_TOLERANCE: f64 = 4.0;
 /// A lull that is shorter than this is part of the peak.
@@ -77,7 +79,7 @@ impl Visit {
     }
 }
 
-/// The waiting room of a node. If it is full, it forgets the person who has not asked for the longest time.
+/// The waiting room of a node. When it is full, it evicts the person who has not asked for the longest time.
 pub(super) struct WaitingRoom {
     senders: Line,
     tappers: Line,
@@ -94,7 +96,7 @@ impl WaitingRoom {
         }
     }
 
-    /// Lets a request in, or returns when to come back. `delay` is that of the run queues.
+    /// Admits a request, or returns the time after which to retry. `delay` is that of the run queues.
     pub(super) fn enter(
         &mut self,
         visit: Visit,
@@ -121,11 +123,12 @@ impl WaitingRoom {
 struct Pacing {
     /// Above this delay the rate falls, and below it rises.
     max_delay: Duration,
-    /// The share by which it rises in a second without any delay, and falls at twice `max_delay`.
+    /// The fraction by which the rate rises in a second without any delay, and falls at twice `max_delay`.
     change_per_s: f64,
     min_rate: f64,
 }
 
+/// A person's place in a line.
 #[derive(Clone, Copy)]
 struct Place {
     number: f64,
@@ -137,17 +140,17 @@ struct Line {
     pacing: Pacing,
     /// How fast numbers are called. `None` while everybody is let in.
     rate: Option<f64>,
-    /// How many have entered, on average over the last second.
+    /// The rate at which people have entered, averaged over about the last second.
     entry_rate: f64,
     /// The last number that was taken.
     taken: f64,
     /// All numbers up to this one are called. It grows evenly, so it has a fraction.
     called: f64,
-    /// The turns that nobody has used. It is negative after a burst.
+    /// The token bucket: the turns that nobody has used. It is negative after a burst.
     spare_turns: f64,
-    /// When the last of those who were told to wait should be back.
+    /// When the last of those who were told to wait should have retried.
     last_return: Instant,
-    /// A list that the page reads meanwhile does not use up the place of a tap.
+    /// The key includes the purpose, so that reading a list does not use up the place of a tap.
     places: LruCache<(UserId, Purpose), Place>,
     advanced: Instant,
     /// Since when the delay has been below half of its maximum.
@@ -191,6 +194,7 @@ impl Line {
         }
     }
 
+    /// The rate after `elapsed_s` seconds with this delay, or `None` if no limit is needed.
     fn next_rate(&self, delay: Duration, elapsed_s: f64, now: Instant) -> Option<f64> {
         let waiting = (self.taken - self.called).max(0.0);
         let wait_s = self.rate.map_or(0.0, |rate| waiting / rate);
@@ -200,22 +204,27 @@ impl Line {
 
         let is_unused = self.rate.is_none_or(|rate| rate > UNUSED_FACTOR * self.entry_rate);
         if is_unused && now >= self.last_return {
-            return (excess > 0.0).then_some(self.entry_rate);
+            // Nobody is waiting. Under overload, the limit starts from the present rate of entries.
+            return if excess > 0.0 { Some(self.entry_rate) } else { None };
         }
-        // A rate that people do not use says nothing about what the node can take.
+        // A rate that people do not use says nothing about the node's capacity, so it does not rise.
         if is_unused && excess < 0.0 {
             return self.rate;
         }
 
-        let haste = if now - self.calm_since > MAX_LULL { CALM_HASTE } else { 1.0 };
-        Some(self.rate? * (-excess * self.pacing.change_per_s * haste * elapsed_s).exp())
+        let speedup = if now - self.calm_since > MAX_LULL { CALM_SPEEDUP } else { 1.0 };
+        Some(self.rate? * (-excess * self.pacing.change_per_s * speedup * elapsed_s).exp())
     }
 
     fn enter(&mut self, visit: Visit, now: Instant) -> Result<(), Duration> {
         let key = (visit.user, visit.purpose);
         let place = self.places.pop(&key).filter(|place| now - place.asked < PLACE_LIFETIME);
+
         if let Some(rate) = self.rate {
-            let number = place.map_or_else(|| self.take_number(), |place| place.number);
+            let number = match place {
+                Some(place) => place.number,
+                None => self.take_number(),
+            };
             if let Some(wait) = self.wait_of(number, rate) {
                 self.places.put(key, Place { number, asked: now });
                 self.last_return = self.last_return.max(now + wait + LATECOMER_WAIT);
@@ -228,11 +237,11 @@ impl Line {
         Ok(())
     }
 
-    /// Returns `None` if the person with this number may enter now.
+    /// How long the person with this number must wait, or `None` if that person may enter now.
     fn wait_of(&self, number: f64, rate: f64) -> Option<Duration> {
         let burst = rate / 2.0;
         if number <= self.called {
-            return (self.spare_turns < -burst).then_some(LATECOMER_WAIT);
+            return if self.spare_turns < -burst { Some(LATECOMER_WAIT) } else { None };
         }
         if self.spare_turns >= burst + 1.0 {
             return None;

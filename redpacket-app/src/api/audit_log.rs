@@ -51,6 +51,7 @@ impl AuditedCall<'_> {
         if failure.as_ref().is_some_and(|failure| failure.is_forwarded) {
             return;
         }
+
         let event = AuditEvent {
             caller: self.caller.to_owned(),
             address: self.address,
@@ -64,6 +65,7 @@ impl AuditedCall<'_> {
     }
 }
 
+/// Whether a call has succeeded, or has failed with an unknown outcome.
 pub(super) fn may_have_happened(failure: Option<&LoggedFailure>) -> bool {
     failure.is_none_or(|failure| matches!(failure.outcome, Outcome::Unknown(_)))
 }

@@ -29,7 +29,7 @@ use crate::pay::merchant_keys;
 
 // One caller can send two of the largest requests at a time.
 const _: () = assert!(MAX_TRUSTED_SHARE_BYTES > 2 * MAX_WIRE_BYTES);
-// A caller leaves as much of a total free as it uses, so it could not use a larger share.
+// A budget lets a caller use only as much as remains free, so no share can exceed half of its total.
 const _: () = assert!(2 * MAX_TRUSTED_SHARE_BYTES <= MAX_TRUSTED_BYTES);
 const _: () = assert!(2 * MAX_CUSTOMER_SHARE_BYTES <= MAX_CUSTOMER_BYTES);
 const _: () = assert!(2 * MAX_ANONYMOUS_SHARE_BYTES <= MAX_ANONYMOUS_BYTES);
@@ -78,6 +78,7 @@ impl Caller<'_> {
         if protection.owner().is_some() {
             return;
         }
+
         match self {
             Self::Anonymous => {}
             Self::User(user) => {
@@ -99,7 +100,7 @@ pub(super) struct Authentication {
     app_cell: AppCell,
     /// Whether the port has no TLS.
     is_plain: bool,
-    /// Whoever proves one of them may take backups.
+    /// A caller who proves to have one of these keys may take backups.
     backup_keys: BackupKeys,
     /// Memory for the calls of programs and operators.
     trusted: SharedBudget,
@@ -149,6 +150,7 @@ impl Authentication {
             }
             _ => self.identify(requirement, token_in(headers), peer),
         };
+
         match &caller {
             Ok(caller) => caller.protect(peer),
             Err(failure @ Failure::Refused(_)) => {
@@ -186,8 +188,10 @@ impl Authentication {
                 Ok(Caller::Program(started(&self.app_cell)?.access.sessions.check_program(token)?))
             }
             Requirement::Operator => {
-                let is_member = |node| Ok(started(&self.app_cell)?.replica.is_member(node));
-                if may_operate(peer, self.is_plain, is_member)? {
+                let is_allowed = may_operate(peer, self.is_plain, |node| {
+                    Ok(started(&self.app_cell)?.replica.is_member(node))
+                })?;
+                if is_allowed {
                     Ok(Caller::Operator)
                 } else {
                     Err(RequestError::OperatorNeeded.into())
@@ -210,6 +214,7 @@ impl Authentication {
             Caller::Anonymous => &self.anonymous,
             Caller::Program(_) | Caller::Operator => &self.trusted,
         };
+
         match name {
             Some(name) => bodies.of(&name.to_string()),
             // A local address may be a proxy that serves many clients, so it may use the whole
@@ -237,14 +242,16 @@ fn may_operate(
             return Ok(true);
         }
     }
+
     Ok(is_plain && peer.address.is_some_and(|address| is_loopback(address.ip())))
 }
 
-/// The memory of a call without its body.
+/// The memory of a call without its body, in bytes.
 pub(super) fn head_bytes(uri: &Uri, headers: &HeaderMap) -> usize {
-    let headers =
-        headers.iter().map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len());
-    CALL_BYTES + uri.path_and_query().map_or(0, |path| path.as_str().len()) + headers.sum::<usize>()
+    let path_bytes = uri.path_and_query().map_or(0, |path| path.as_str().len());
+    let header_bytes: usize =
+        headers.iter().map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len()).sum();
+    CALL_BYTES + path_bytes + header_bytes
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Logs the failed calls of both APIs at the node that the client has called, and gives it their request ids.
+//! Logs the failed calls of both APIs at the node that the client has called, and adds a request id to
+//! their responses.
 
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
@@ -9,19 +10,20 @@ use tercet_proto::outcome::{Outcome, outcome_of};
 use tercet_telemetry::{CallId, FailedCall, REQUEST_ID_HEADER};
 use tonic::{Code, Status};
 
-/// Far more than the response of a failed call has.
+/// Far more than the size of any error response.
 const MAX_ERROR_BYTES: usize = 1024 * 1024;
 const FAULT_CODES: [Code; 4] =
     [Code::Unavailable, Code::Internal, Code::Unknown, Code::DeadlineExceeded];
 
-/// A layer of the HTTP API. The cause is read from the response, because another node may have made that.
+/// Middleware of the HTTP API. The cause is read from the response, because another node may have
+/// produced it.
 pub(super) async fn log_http(request: Request, next: Next) -> Response {
     let uri = request.uri().clone();
     let response = next.run(request).await;
 
     let status = response.status();
     if status.is_client_error() {
-        // Its text may quote the request.
+        // The text is not logged, because it may quote the request.
         return log(&uri, status.as_str(), false, response);
     }
     if !status.is_server_error() {
@@ -34,13 +36,16 @@ pub(super) async fn log_http(request: Request, next: Next) -> Response {
     log(&uri, &String::from_utf8_lossy(&body), true, response)
 }
 
-/// A layer of the gRPC API.
+/// Middleware of the gRPC API.
 pub(super) async fn log_grpc(request: Request, next: Next) -> Response {
     let uri = request.uri().clone();
     let response = next.run(request).await;
 
-    let status = Status::from_header_map(response.headers());
-    let Some(status) = status.filter(|status| status.code() != Code::Ok) else { return response };
+    let status = match Status::from_header_map(response.headers()) {
+        Some(status) if status.code() != Code::Ok => status,
+        _ => return response,
+    };
+
     let is_throttled =
         matches!(outcome_of(&status), Outcome::NotApplied(hint) if hint.retry_after.is_some());
     if FAULT_CODES.contains(&status.code()) && !is_throttled {

@@ -13,7 +13,10 @@ use crate::limits::{DEFAULT_ORDER_LIFETIME_MS, DEFAULT_PAGE_ITEMS};
 /// The size of a page. A `limit` of 0 selects the default. Refuses: `BadField`.
 pub(crate) fn page_size(limit: u32, max: usize) -> Result<usize, RequestError> {
     let limit = if limit == 0 { DEFAULT_PAGE_ITEMS } else { limit };
-    usize::try_from(limit).ok().filter(|limit| *limit <= max).ok_or(RequestError::BadField)
+    match usize::try_from(limit) {
+        Ok(limit) if limit <= max => Ok(limit),
+        _ => Err(RequestError::BadField),
+    }
 }
 
 /// A merchant's order or refund number. Refuses: `MerchantNumberInvalid`.
@@ -46,6 +49,7 @@ impl NewOrder<'_> {
         if self.subject.len() > MAX_ORDER_SUBJECT_BYTES {
             return Err(RequestError::SubjectTooLong);
         }
+
         Ok(PlaceOrder {
             order: id_of(number),
             merchant: self.merchant,

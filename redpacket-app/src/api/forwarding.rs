@@ -57,34 +57,50 @@ pub(super) enum Protocol {
 
 #[derive(bilrost::Message)]
 struct ForwardedRequest {
+    #[bilrost(1)]
     set: SetId,
+    #[bilrost(2)]
     protocol: Protocol,
+    #[bilrost(3)]
     method: String,
+    #[bilrost(4)]
     uri: String,
+    #[bilrost(5)]
     headers: Headers,
+    #[bilrost(6)]
     body: Bytes,
     /// The client's address.
+    #[bilrost(7)]
     address: Option<String>,
+    #[bilrost(8)]
     traceparent: Option<String>,
 }
 
 /// A part of a response. Only the first one has a status and headers.
 #[derive(Default, bilrost::Message)]
 struct ResponsePart {
+    #[bilrost(1)]
     status: u16,
+    #[bilrost(2)]
     headers: Headers,
+    #[bilrost(3)]
     data: Bytes,
+    #[bilrost(4)]
     trailers: Headers,
     /// The stream with the further parts, if there are any.
+    #[bilrost(5)]
     stream: Option<u64>,
     /// Whether the response has failed, so that the client must not take it for complete.
+    #[bilrost(6)]
     is_broken: bool,
     /// Always true, so that a part is never empty.
+    #[bilrost(7)]
     is_part: bool,
 }
 
 #[derive(Clone, Copy, bilrost::Message)]
 struct StreamId {
+    #[bilrost(1)]
     id: u64,
 }
 
@@ -97,10 +113,12 @@ fn encode_headers<'a>(headers: impl Iterator<Item = (&'a HeaderName, &'a HeaderV
 }
 
 fn decode_headers(headers: Headers) -> HeaderMap {
-    let decode = |(name, value): (Bytes, Bytes)| {
-        Some((HeaderName::from_bytes(&name).ok()?, HeaderValue::from_maybe_shared(value).ok()?))
-    };
-    headers.into_iter().filter_map(decode).collect()
+    headers
+        .into_iter()
+        .filter_map(|(name, value)| {
+            Some((HeaderName::from_bytes(&name).ok()?, HeaderValue::from_maybe_shared(value).ok()?))
+        })
+        .collect()
 }
 
 /// The state of [`forward`].
@@ -122,20 +140,30 @@ pub(super) async fn forward(
     let Ok(body) = body.collect().await.map(http_body_util::Collected::to_bytes) else {
         return entry.error(RequestError::BadForm.into());
     };
+
     let head = RequestHead::of(&parts);
     let response = next.run(Request::from_parts(parts, body.clone().into())).await;
-    let set = response.headers().get(HOME_SET).and_then(|set| set.to_str().ok()?.parse().ok());
-    let (Some(set), Some(app)) = (set.map(SetId), entry.app_cell.get()) else { return response };
+    let Some(set) = home_set(&response) else { return response };
+    let Some(app) = entry.app_cell.get() else { return response };
+
     let message = PeerCall::Request.encode(&head.into_request(set, entry.protocol, body));
     let forwarded = Box::pin(app.sets.forward(set, message, Repetition::Unsafe)).await;
-    let first = forwarded.and_then(|Forwarded { node, reply, .. }| {
-        let part = ResponsePart::decode(reply).map_err(|error| Failure::Unknown(error.to_string()));
-        Ok((node, part?))
-    });
-    match first {
-        Ok((node, first)) => entry.response(&app.replica, node, first),
-        Err(failure) => entry.error(failure),
+    let Forwarded { node, reply, .. } = match forwarded {
+        Ok(forwarded) => forwarded,
+        Err(failure) => return entry.error(failure),
+    };
+
+    match ResponsePart::decode(reply) {
+        Ok(first) => entry.response(&app.replica, node, first),
+        // The other node may have run the request.
+        Err(error) => entry.error(Failure::Unknown(error.to_string())),
     }
+}
+
+/// The set to which the request must be forwarded, if its handler has ended with [`Failure::Elsewhere`].
+fn home_set(response: &Response) -> Option<SetId> {
+    let header = response.headers().get(HOME_SET)?;
+    header.to_str().ok()?.parse().ok().map(SetId)
 }
 
 /// What is kept of a request while its handler runs.
@@ -148,13 +176,19 @@ struct RequestHead {
 
 impl RequestHead {
     fn of(parts: &Parts) -> Self {
-        let checked = parts.extensions.get::<CheckedAddress>().map(|checked| checked.0);
+        let address = match parts.extensions.get() {
+            Some(CheckedAddress(address)) => Some(*address),
+            None => parts
+                .extensions
+                .get::<PeerInfo>()
+                .and_then(|peer| peer.client_address(&parts.headers)),
+        };
+
         Self {
             method: parts.method.clone(),
             uri: parts.uri.clone(),
             headers: FORWARDED_HEADERS.map(|name| parts.headers.get(name).cloned()),
-            address: checked
-                .or_else(|| parts.extensions.get::<PeerInfo>()?.client_address(&parts.headers)),
+            address,
         }
     }
 
@@ -164,6 +198,7 @@ impl RequestHead {
             .iter()
             .zip(&self.headers)
             .filter_map(|(name, value)| Some((name, value.as_ref()?)));
+
         ForwardedRequest {
             set,
             protocol,
@@ -185,47 +220,60 @@ impl EntryNode {
         }
     }
 
+    /// The response for the client, from the first part that `node` has sent.
     fn response(&self, replica: &Arc<RaftNode>, node: Leader, mut first: ResponsePart) -> Response {
         let status = StatusCode::from_u16(first.status).unwrap_or(StatusCode::BAD_GATEWAY);
         let headers = decode_headers(std::mem::take(&mut first.headers));
+
         let is_whole = first.stream.is_none() && first.trailers.is_empty() && !first.is_broken;
         let body = if is_whole {
             Body::from(first.data)
         } else {
-            let (protocol, shutdown) = (self.protocol, self.shutdown.clone());
-            let rest = first.stream.map(|id| RemoteStream {
-                replica: Arc::clone(replica),
-                node,
-                shutdown,
-                id: StreamId { id },
-            });
-            let rest = futures::stream::unfold(rest, async |stream| {
-                let stream = stream?;
-                let part = stream.read().await;
-                let stream = part.stream.map(|_| stream);
-                Some((part, stream))
-            });
-            let parts = futures::stream::iter([first]).chain(rest);
-            Body::new(StreamBody::new(
-                parts.flat_map(move |part| futures::stream::iter(part.into_frames(protocol))),
-            ))
+            self.streamed_body(replica, node, first)
         };
+
         let mut response = Response::new(body);
-        (*response.status_mut(), *response.headers_mut()) = (status, headers);
+        *response.status_mut() = status;
+        *response.headers_mut() = headers;
         response
+    }
+
+    /// A body that begins with `first`, and reads each further part from `node` when the client needs it.
+    fn streamed_body(&self, replica: &Arc<RaftNode>, node: Leader, first: ResponsePart) -> Body {
+        let remote = first.stream.map(|id| RemoteStream {
+            replica: Arc::clone(replica),
+            node,
+            shutdown: self.shutdown.clone(),
+            id: StreamId { id },
+        });
+        let rest = futures::stream::unfold(remote, async |remote| {
+            let remote = remote?;
+            let part = remote.read().await;
+            let remote = if part.stream.is_some() { Some(remote) } else { None };
+            Some((part, remote))
+        });
+
+        let protocol = self.protocol;
+        let parts = futures::stream::iter([first]).chain(rest);
+        let frames = parts.flat_map(move |part| futures::stream::iter(part.into_frames(protocol)));
+        Body::new(StreamBody::new(frames))
     }
 }
 
 impl ResponsePart {
     fn into_frames(self, protocol: Protocol) -> Vec<Result<Frame<Bytes>, Failure>> {
         let mut frames = Vec::new();
-        frames.extend((!self.data.is_empty()).then(|| Ok(Frame::data(self.data))));
-        frames.extend(
-            (!self.trailers.is_empty()).then(|| Ok(Frame::trailers(decode_headers(self.trailers)))),
-        );
+        if !self.data.is_empty() {
+            frames.push(Ok(Frame::data(self.data)));
+        }
+        if !self.trailers.is_empty() {
+            frames.push(Ok(Frame::trailers(decode_headers(self.trailers))));
+        }
+
+        // gRPC reports a broken stream in its trailers. HTTP can only abort the body.
         if self.is_broken {
-            let (failure, mut trailers) =
-                (Failure::NotApplied("the stream has ended".to_owned()), HeaderMap::new());
+            let failure = Failure::NotApplied("the stream has ended".to_owned());
+            let mut trailers = HeaderMap::new();
             let has_status = protocol == Protocol::Grpc
                 && app_status(failure.clone()).add_header(&mut trailers).is_ok();
             frames.push(if has_status { Ok(Frame::trailers(trailers)) } else { Err(failure) });
@@ -253,17 +301,21 @@ impl RemoteStream {
             reply = read => reply.ok(),
             () = self.shutdown.closing() => None,
         };
-        let part =
-            reply.and_then(|reply| ResponsePart::decode(reply).ok()).filter(|part| part.is_part);
-        part.unwrap_or_else(|| ResponsePart { is_broken: true, ..ResponsePart::default() })
+
+        match reply.map(ResponsePart::decode) {
+            Some(Ok(part)) if part.is_part => part,
+            _ => ResponsePart { is_broken: true, ..ResponsePart::default() },
+        }
     }
 }
 
 impl Drop for RemoteStream {
     /// Frees the stream before its idle timeout, because a user may have only a few.
     fn drop(&mut self) {
-        let (replica, node, close) =
-            (Arc::clone(&self.replica), self.node.clone(), PeerCall::CloseStream.encode(&self.id));
+        let replica = Arc::clone(&self.replica);
+        let node = self.node.clone();
+        let close = PeerCall::CloseStream.encode(&self.id);
+
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime
                 .spawn(async move { replica.forward_call(&node, close, STREAM_READ_WAIT).await });
@@ -297,10 +349,12 @@ impl ForwardedRequests {
             Protocol::Grpc => grpc::refuse_newer_call(&forwarded.uri, &forwarded.body),
             Protocol::Http => None,
         };
+
         let _in_flight = self.shutdown.track();
         if !sets.is_led_here(forwarded.set) {
             return None;
         }
+
         let request = Request::builder().method(forwarded.method.as_str()).uri(forwarded.uri);
         let mut request = request.body(Body::from(forwarded.body)).ok()?;
         *request.headers_mut() = decode_headers(forwarded.headers);
@@ -308,6 +362,7 @@ impl ForwardedRequests {
         if let Some(address) = forwarded.address.and_then(|address| address.parse().ok()) {
             request.extensions_mut().insert(CheckedAddress(address));
         }
+
         let router = if forwarded.protocol == Protocol::Http { &self.http } else { &self.grpc };
         let span = tercet_proto::remote_span!(forwarded.traceparent.as_deref(), "forwarded");
         let response = match refusal {
@@ -318,6 +373,7 @@ impl ForwardedRequests {
         if head.headers.contains_key(HOME_SET) {
             return None;
         }
+
         let id = rand::random();
         let part = read_part(&mut body, id, Duration::ZERO).await;
         if part.stream.is_some() {
@@ -325,13 +381,16 @@ impl ForwardedRequests {
             self.streams.lock().insert(id, reader);
             tercet_runtime::spawn(serve_stream(id, body, reads, Arc::clone(&self.streams)));
         }
-        let (status, headers) = (head.status.as_u16(), encode_headers(head.headers.iter()));
+
+        let status = head.status.as_u16();
+        let headers = encode_headers(head.headers.iter());
         Some(ResponsePart { status, headers, ..part }.encode_to_bytes())
     }
 
     /// Returns the next part, or `None` if the stream is gone.
     pub(super) async fn read_stream(&self, message: Bytes) -> Option<Bytes> {
-        let (id, (responder, part)) = (StreamId::decode(message).ok()?.id, oneshot::channel());
+        let StreamId { id } = StreamId::decode(message).ok()?;
+        let (responder, part) = oneshot::channel();
         self.streams.lock().get(&id)?.try_send(responder).ok()?;
         Some(part.await.ok()?.encode_to_bytes())
     }
@@ -343,6 +402,7 @@ impl ForwardedRequests {
     }
 }
 
+/// Answers the reads of one stream, until its body ends or the entry node stops reading.
 async fn serve_stream(
     id: u64,
     mut body: Body,
@@ -354,11 +414,13 @@ async fn serve_stream(
             part = read_part(&mut body, id, STREAM_READ_WAIT) => part,
             () = responder.closed() => break,
         };
+
         let has_more = part.stream.is_some();
         if responder.send(part).is_err() || !has_more {
             break;
         }
     }
+
     streams.lock().remove(&id);
 }
 
@@ -371,21 +433,26 @@ async fn read_part(body: &mut Body, stream: u64, max_wait: Duration) -> Response
     } else {
         timeout(max_wait, body.frame()).await.ok()
     };
+
     while let Some(frame) = next.take() {
-        match frame.map(|frame| frame.map(Frame::into_data)) {
-            Some(Ok(Ok(bytes))) => {
-                data.extend_from_slice(&bytes);
-                if data.len() < FORWARDED_PART_BYTES {
-                    next = body.frame().now_or_never();
+        match frame {
+            Some(Ok(frame)) => match frame.into_data() {
+                Ok(bytes) => {
+                    data.extend_from_slice(&bytes);
+                    if data.len() < FORWARDED_PART_BYTES {
+                        next = body.frame().now_or_never();
+                    }
+                    continue;
                 }
-                continue;
-            }
-            Some(Ok(Err(frame))) => {
-                part.trailers = encode_headers(frame.trailers_ref().into_iter().flatten());
-            }
+                Err(frame) => {
+                    part.trailers = encode_headers(frame.trailers_ref().into_iter().flatten());
+                }
+            },
             Some(Err(_)) => part.is_broken = true,
             None => {}
         }
+
+        // Anything but data ends the body.
         part.stream = None;
     }
     ResponsePart { data: data.into(), ..part }

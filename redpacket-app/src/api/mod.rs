@@ -14,3 +14,14 @@ pub(crate) mod grpc;
 pub(crate) mod health;
 pub(crate) mod http;
 pub(crate) mod peers;
+
+use tercet_net::{Acceptor, ConnectionLimiter, Shutdown, TcpListener};
+
+/// Where one of the two servers accepts its connections, and until when.
+pub(crate) struct Endpoint {
+    pub(crate) listener: TcpListener,
+    pub(crate) acceptor: Acceptor,
+    /// Both servers share it.
+    pub(crate) limiter: ConnectionLimiter,
+    pub(crate) shutdown: Shutdown,
+}

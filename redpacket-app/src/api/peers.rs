@@ -45,7 +45,7 @@ impl PeerService {
         service
     }
 
-    /// The reply has no bytes if this node cannot serve the message, which then had no effect.
+    /// Returns `None` if this node cannot serve the message, which then had no effect.
     async fn answer(&self, message: &Bytes) -> Option<Bytes> {
         let (call, body) = PeerCall::decode(message)?;
         match call {
@@ -55,7 +55,8 @@ impl PeerService {
             }
             PeerCall::Set => {
                 let app = self.app_cell.get()?;
-                // It counts for the delay only. Calls that wait for one set must not keep all phones out.
+                // The call is counted only to measure the delay, and not as running. Otherwise calls that
+                // wait for one set could fill the node's limit, and keep all phones out.
                 drop(app.load.begin_request());
                 Some(app.sets.answer(body, call_table::run).await)
             }
@@ -69,7 +70,7 @@ impl PeerService {
     }
 }
 
-/// The replica holds this, and the service holds the replica.
+/// The service owns the replica, which owns this handler. So the reference is weak.
 struct Handler {
     service: Weak<PeerService>,
 }
@@ -82,7 +83,7 @@ impl ForwardedCallHandler for Handler {
                 return Ok(service.answer(&message).await.unwrap_or_default());
             }
 
-            // The other calls do the work of phones, so there are as many as there are phones.
+            // The other calls do the work of phones, so they run on the phones' threads.
             let threads = Arc::clone(&service.phone_threads);
             let answer =
                 Box::pin(async move { service.answer(&message).await.unwrap_or_default() });

@@ -15,9 +15,8 @@
 use redpacket_ledger::{
     AccountKey, IdempotencyKey, JournalEntry, JournalNumber, LedgerView, ShareId,
 };
-use redpacket_packets::SetId;
 use redpacket_packets::read::{self, PacketView};
-use redpacket_packets::{CreditState, LivePackets, PacketId, PacketPhase, retention};
+use redpacket_packets::{CreditState, LivePackets, PacketId, PacketPhase, SetId, retention};
 use tercet_machine::{LoadError, RowSource, ShardId, TimestampMs};
 
 use crate::audit::checkpoint::Checkpoint;
@@ -73,21 +72,25 @@ pub(super) fn check(
     mut checkpoint: Checkpoint,
 ) -> Result<(Report, Checkpoint), LoadError> {
     shards.catch_up()?;
-    let (ledger, packets) = (scope.set.ledger_shard(), scope.set.packet_shard());
+    let ledger = scope.set.ledger_shard();
+    let packets = scope.set.packet_shard();
     if !shards.read(ledger, |rows| LedgerView::over(rows).has_checkpoint(&checkpoint.ledger))? {
         tracing::warn!(shard = ledger.0, "the journal lacks the checkpoint; the audit is full");
         checkpoint = Checkpoint::default();
     }
+
     let mut checker = Checker { shards, scope, report: Report::new(), has_caught_up: false };
     let (audited, settled) = shards.scan(packets, |rows, now| {
         let settled = checker.check_packet_shard(packets, rows, now, checkpoint.settled)?;
         Ok((retention::dropped(rows)?.audited, settled))
     })?;
+
     // The snapshot of the ledger must include all entries of the packets that were settled.
     shards.catch_up()?;
     let from = checkpoint.ledger.clone();
     let reached = shards.scan(ledger, |rows, _| checker.check_ledger_shard(ledger, rows, from))?;
     let mut report = checker.report;
+
     // Invariant 4 for dropped packets: the journal still has the entries with which they were
     // compared. A recovery can lose them.
     if reached.last.0 < audited {
@@ -95,6 +98,7 @@ pub(super) fn check(
         report.is_journal_short = true;
         report.add_violation(4, format!("the journal of shard {} {what}", ledger.0));
     }
+
     let issued: i128 = reached.sums.values().map(|sums| -sums.issue).sum();
     report.add_note(1, format!("{issued} fen issued"));
     let suspended: i128 = reached.sums.values().map(|sums| sums.suspense).sum();
@@ -120,16 +124,21 @@ struct BookedAmounts {
 fn read_booked(rows: &dyn RowSource, view: &PacketView) -> Result<BookedAmounts, LoadError> {
     let ledger = LedgerView::over(rows);
     let packet = view.id;
-    let fen_of = |key| Ok(ledger.entry_of(key)?.map(|entry| entry.money.amount.0));
     // A live packet may have more claims by now.
     let is_live = view.progress.phase == PacketPhase::Live;
     let shares = if is_live { view.packet.terms.shares } else { view.progress.taken };
-    let credit = |share| fen_of(IdempotencyKey::Credit(ShareId { packet, share }));
+    let credits = (1..=u32::from(shares))
+        .map(|share| booked_fen(&ledger, IdempotencyKey::Credit(ShareId { packet, share })));
+
     Ok(BookedAmounts {
         escrow: ledger.account(AccountKey::Escrow(packet))?.map_or(0, |escrow| escrow.balance.0),
-        credits: (1..=u32::from(shares)).map(credit).collect::<Result<_, LoadError>>()?,
-        refund: fen_of(IdempotencyKey::Refund(packet))?,
+        credits: credits.collect::<Result<_, _>>()?,
+        refund: booked_fen(&ledger, IdempotencyKey::Refund(packet))?,
     })
+}
+
+fn booked_fen(ledger: &LedgerView<'_>, key: IdempotencyKey) -> Result<Option<i64>, LoadError> {
+    Ok(ledger.entry_of(key)?.map(|entry| entry.money.amount.0))
 }
 
 impl<G: AuditedShards> Checker<'_, G> {
@@ -139,7 +148,8 @@ impl<G: AuditedShards> Checker<'_, G> {
         shard: ShardId,
         read: impl Fn(&dyn RowSource) -> Result<T, LoadError>,
     ) -> Result<T, LoadError> {
-        if !std::mem::replace(&mut self.has_caught_up, true) {
+        if !self.has_caught_up {
+            self.has_caught_up = true;
             self.shards.catch_up()?;
         }
         self.shards.read(shard, read)
@@ -158,6 +168,7 @@ impl<G: AuditedShards> Checker<'_, G> {
         let counts = read::counts(rows)?;
         let total = counts.packets.saturating_sub(counts.dropped.max(settled.unwrap_or(0)));
         let live = self.scope.live;
+
         let mut done = 0;
         let mut visit = |view: &PacketView| {
             done += 1;
@@ -168,11 +179,12 @@ impl<G: AuditedShards> Checker<'_, G> {
             Some(settled) => redpacket_packets::audit_since(rows, settled, live, &mut visit)?,
             None => redpacket_packets::audit(rows, &mut visit)?,
         };
+
         for violation in &audit.violations {
-            let subject = violation.packet.map_or_else(
-                || format!("shard {}", shard.0),
-                |packet| format!("packet {:032x}", packet.bits()),
-            );
+            let subject = match violation.packet {
+                Some(packet) => format!("packet {:032x}", packet.bits()),
+                None => format!("shard {}", shard.0),
+            };
             let detail = format!("{subject}: {}", violation.what);
             self.report.add_violation(packets_invariant(violation.invariant), detail);
         }
@@ -183,40 +195,40 @@ impl<G: AuditedShards> Checker<'_, G> {
     /// Invariants 4, 6, 8 and 9: what a packet marks as booked is booked, its payment is the sum of
     /// its escrow, credits and refund, and no claim has waited too long.
     fn check_packet(&mut self, view: &PacketView, now: TimestampMs) -> Result<(), LoadError> {
-        let (id, terms, progress) = (view.id.bits(), &view.packet.terms, &view.progress);
+        let PacketView { packet, progress, .. } = view;
+        let terms = &packet.terms;
+        let id = view.id.bits();
         let shard = self.scope.set.ledger_shard();
         let BookedAmounts { escrow, credits, refund } =
             self.read_later(shard, |rows| read_booked(rows, view))?;
-        for ((number, share), booked) in (1..).zip(&view.shares).zip(&credits) {
-            let (number, fen): (u16, _) = (number, share.fen);
+
+        for ((number, share), booked) in (1_u16..).zip(&view.shares).zip(&credits) {
+            let fen = share.fen;
             if share.is_credited() && *booked != Some(fen.0) {
                 let what = format!("is marked as credited with {fen}, booked {booked:?}");
-                self.report.add_difference(
-                    4,
-                    view.id,
-                    format!("share {number} of {id:032x} {what}"),
-                );
+                let detail = format!("share {number} of {id:032x} {what}");
+                self.report.add_difference(4, view.id, detail);
             }
+
             let late_before = now.minus(self.scope.late_after_ms);
             if share.state == CreditState::Waiting && share.since < late_before {
                 let what = format!("has waited since {}", share.since.0);
                 self.report.add_violation(9, format!("share {number} of {id:032x} {what}"));
             }
         }
+
         let refunded = refund.unwrap_or(0);
         let has_ended = matches!(progress.phase, PacketPhase::SoldOut | PacketPhase::Refunded);
         if has_ended && refunded != progress.refund.0 {
             let what = format!("has ended with {} unclaimed, refunded {refunded}", progress.refund);
             self.report.add_difference(6, view.id, format!("{id:032x} {what}"));
         }
+
         let credited: i64 = credits.iter().flatten().sum();
         if escrow + credited + refunded != terms.total.0 {
             let what = format!("{escrow} in escrow, {credited} credited, {refunded} refunded");
-            self.report.add_difference(
-                8,
-                view.id,
-                format!("{id:032x} holds {}: {what}", terms.total),
-            );
+            let detail = format!("{id:032x} holds {}: {what}", terms.total);
+            self.report.add_difference(8, view.id, detail);
         }
         Ok(())
     }
@@ -229,12 +241,15 @@ impl<G: AuditedShards> Checker<'_, G> {
         from: redpacket_ledger::AuditCheckpoint,
     ) -> Result<redpacket_ledger::AuditCheckpoint, LoadError> {
         self.has_caught_up = false;
-        let (view, start) = (LedgerView::over(rows), from.last.0);
+        let view = LedgerView::over(rows);
+        let start = from.last.0;
         let total = view.last_entry()?.0.saturating_sub(start);
+
         let audit = view.audit_since(from, &mut |number, entry| {
             self.shards.show_progress(shard, number.0.saturating_sub(start), total);
             self.check_entry(number, entry)
         })?;
+
         for discrepancy in &audit.discrepancies {
             let detail = format!("shard {}: {discrepancy}", shard.0);
             self.report.add_violation(ledger_invariant(discrepancy), detail);
@@ -263,10 +278,12 @@ impl<G: AuditedShards> Checker<'_, G> {
         entry: &JournalEntry,
     ) -> Result<(), LoadError> {
         let packet_shard = self.scope.set.packet_shard();
-        let claim = self.read_later(packet_shard, |rows| {
-            u16::try_from(share).map_or(Ok(None), |share| read::credit(rows, packet, share))
+        let claim = self.read_later(packet_shard, |rows| match u16::try_from(share) {
+            Ok(share) => read::credit(rows, packet, share),
+            Err(_) => Ok(None),
         })?;
         let claim = claim.map(|(claim, _)| claim);
+
         let fen = entry.money.amount.0;
         let what = match (claim, entry.credit) {
             (Some(claim), _) if claim.fen.0 != fen => {
@@ -292,6 +309,7 @@ impl<G: AuditedShards> Checker<'_, G> {
                 format!("is booked with {fen}, and is not claimed")
             }
         };
+
         self.report.add_difference(
             4,
             packet,
@@ -306,17 +324,22 @@ impl<G: AuditedShards> Checker<'_, G> {
         let packet_shard = self.scope.set.packet_shard();
         let view = self.read_later(packet_shard, |rows| read::packet(rows, packet))?;
         let fen = entry.money.amount.0;
-        let is_missing = view.is_none();
-        // Only a closed packet has a refund other than zero.
-        if let Some(PacketView { progress, .. }) = view.filter(|view| view.progress.refund.0 != fen)
-        {
-            let what =
-                format!("{:032x} was refunded {fen}, it is {:?}", packet.bits(), progress.phase);
-            self.report.add_difference(7, packet, what);
-        }
-        if is_missing && entry.debit_balance.0 > 0 && !self.is_dropped(packet)? {
-            let what = format!("{:032x} was refunded in part, and is missing", packet.bits());
-            self.report.add_difference(7, packet, what);
+
+        match view {
+            // Only a closed packet has a refund other than zero.
+            Some(PacketView { progress, .. }) if progress.refund.0 != fen => {
+                let what = format!(
+                    "{:032x} was refunded {fen}, it is {:?}",
+                    packet.bits(),
+                    progress.phase
+                );
+                self.report.add_difference(7, packet, what);
+            }
+            None if entry.debit_balance.0 > 0 && !self.is_dropped(packet)? => {
+                let what = format!("{:032x} was refunded in part, and is missing", packet.bits());
+                self.report.add_difference(7, packet, what);
+            }
+            _ => {}
         }
         Ok(())
     }
@@ -324,10 +347,12 @@ impl<G: AuditedShards> Checker<'_, G> {
     /// Whether a packet is missing, and its escrow is empty.
     fn is_dropped(&mut self, packet: PacketId) -> Result<bool, LoadError> {
         let set = self.scope.set;
-        if self.read_later(set.packet_shard(), |rows| read::packet_in(rows, set, packet))?.is_some()
-        {
+        let stored =
+            self.read_later(set.packet_shard(), |rows| read::packet_in(rows, set, packet))?;
+        if stored.is_some() {
             return Ok(false);
         }
+
         let escrow = self.shards.read(set.ledger_shard(), |rows| {
             LedgerView::over(rows).account(AccountKey::Escrow(packet))
         })?;

@@ -13,8 +13,10 @@ use tercet_machine::{Layout, Tagged};
 /// What has passed an audit. The default is the empty checkpoint, from which an audit is full.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct Checkpoint {
+    #[bilrost(1)]
     pub(crate) ledger: AuditCheckpoint,
     /// The number of settled packets. `ledger` includes all their journal entries.
+    #[bilrost(2)]
     pub(crate) settled: Option<u64>,
 }
 
@@ -23,29 +25,45 @@ impl Tagged for Checkpoint {}
 impl Checkpoint {
     /// Reads the file. If it is missing or damaged, the checkpoint is empty.
     pub(super) fn load(file: &Path) -> Self {
-        let decode = |content: Vec<u8>| {
-            let (hash, body) = content.split_first_chunk::<32>()?;
-            let is_intact = *hash == <[u8; 32]>::from(Sha256::digest(body));
-            Self::from_bytes(&Bytes::copy_from_slice(body)).ok().filter(|_| is_intact)
+        let content = match fs::read(file) {
+            Ok(content) => content,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Self::default(),
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the checkpoint of the audit; the next audit is full");
+                return Self::default();
+            }
         };
-        match fs::read(file) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Self::default(),
-            content => content.ok().and_then(decode).unwrap_or_else(|| {
-                tracing::warn!("cannot read the checkpoint of the audit; the next audit is full");
-                Self::default()
-            }),
+
+        Self::from_file_content(&content).unwrap_or_else(|| {
+            tracing::warn!("cannot read the checkpoint of the audit; the next audit is full");
+            Self::default()
+        })
+    }
+
+    /// Returns `None` if the content is damaged.
+    fn from_file_content(content: &[u8]) -> Option<Self> {
+        let (hash, body) = content.split_first_chunk::<32>()?;
+        if *hash != <[u8; 32]>::from(Sha256::digest(body)) {
+            return None;
         }
+        Self::from_bytes(&Bytes::copy_from_slice(body)).ok()
     }
 
     /// Replaces the file atomically. It has the SHA-256 of the checkpoint, and then the checkpoint.
     pub(super) fn save(&self, file: &Path) -> io::Result<()> {
-        let (body, temporary) = (self.to_bytes(), file.with_extension("new"));
+        let body = self.to_bytes();
+        let temporary = file.with_extension("new");
+
         let mut out = File::create(&temporary)?;
         out.write_all(&Sha256::digest(&body))?;
         out.write_all(&body)?;
         out.sync_all()?;
+
         fs::rename(temporary, file)?;
-        file.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+        if let Some(directory) = file.parent() {
+            File::open(directory)?.sync_all()?;
+        }
+        Ok(())
     }
 }
 

@@ -19,17 +19,22 @@ use crate::sets::{LedgerShard, SetCall, SetShards};
 /// A clearing account.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct ClearingAccount {
+    #[bilrost(1)]
     pub(crate) sent: u64,
+    #[bilrost(2)]
     pub(crate) received: u64,
     /// What the set owes to the other one.
+    #[bilrost(3)]
     pub(crate) balance_fen: i64,
 }
 
 /// What one set has booked with another.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct Clearing {
+    #[bilrost(1)]
     pub(crate) accounts: BTreeMap<Currency, ClearingAccount>,
     /// The payments in the outbox.
+    #[bilrost(2)]
     in_outbox: u64,
 }
 
@@ -50,6 +55,7 @@ impl Clearing {
 /// Reads the clearing accounts for the shard `peer`.
 #[derive(bilrost::Message)]
 pub(crate) struct GetClearing {
+    #[bilrost(1)]
     pub(crate) peer: ShardId,
 }
 
@@ -66,11 +72,13 @@ impl SetCall for GetClearing {
 async fn read(shards: &SetShards, peer: ShardId) -> Result<Clearing, Failure> {
     let ledger = &shards.ledger;
     ledger.catch_up().await?;
+
     for _ in 0..CLEARING_READ_ATTEMPTS {
         let before = outbox_of(ledger, peer);
         let accounts = read_accounts(ledger, peer)?;
         let after = outbox_of(ledger, peer);
-        // An empty outbox has no position, which would show a payment that came and went.
+        // An empty outbox has no position that would reveal a payment that was sent and delivered in
+        // between, so then the accounts are read twice.
         if before == after && (after.is_some() || accounts == read_accounts(ledger, peer)?) {
             return Ok(Clearing { accounts, in_outbox: after.map_or(0, |(_, waiting)| waiting) });
         }
@@ -81,8 +89,7 @@ async fn read(shards: &SetShards, peer: ShardId) -> Result<Clearing, Failure> {
 
 /// The number of the first record for `peer`, and how many wait.
 fn outbox_of(ledger: &LedgerShard, peer: ShardId) -> Option<(u64, u64)> {
-    let mut streams = ledger.raft.outbox_status().into_iter();
-    streams.find(|stream| stream.target.shard == peer).map(|stream| (stream.first, stream.waiting))
+    ledger.outbox_stream_to(peer).map(|stream| (stream.first, stream.waiting))
 }
 
 fn read_accounts(
@@ -106,25 +113,11 @@ fn read_accounts(
 
 /// Compares this set with each other one. A set that does not answer is noted, and is no violation.
 pub(super) async fn compare(shards: &SetShards, report: &mut Report) {
-    let compare_with = |peer: SetId| async move {
-        let differences = async {
-            let before = read(shards, peer.ledger_shard()).await?;
-            // If only the other set has payments, its audit finds them.
-            if before.accounts.is_empty() {
-                return Ok(Vec::new());
-            }
-            let other =
-                shards.sets.call(peer, GetClearing { peer: shards.id.ledger_shard() }).await?;
-            Ok::<_, Failure>(differences(
-                &before,
-                &other,
-                &read(shards, peer.ledger_shard()).await?,
-            ))
-        };
-        (peer, differences.await)
-    };
     let peers = shards.sets.ids().filter(|peer| *peer != shards.id);
-    let mut results = futures::stream::iter(peers).map(compare_with).buffered(MAX_SETS_IN_FLIGHT);
+    let mut results = futures::stream::iter(peers)
+        .map(|peer| async move { (peer, compare_with(shards, peer).await) })
+        .buffered(MAX_SETS_IN_FLIGHT);
+
     while let Some((peer, result)) = results.next().await {
         match result {
             Ok(differences) => {
@@ -140,6 +133,19 @@ pub(super) async fn compare(shards: &SetShards, report: &mut Report) {
     }
 }
 
+/// Describes how the set `peer` differs from this one.
+async fn compare_with(shards: &SetShards, peer: SetId) -> Result<Vec<String>, Failure> {
+    let before = read(shards, peer.ledger_shard()).await?;
+    // If only the other set has payments, its audit finds them.
+    if before.accounts.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let other = shards.sets.call(peer, GetClearing { peer: shards.id.ledger_shard() }).await?;
+    let after = read(shards, peer.ledger_shard()).await?;
+    Ok(differences(&before, &other, &after))
+}
+
 /// How `other` differs from this set, which was read `before` and `after` it.
 fn differences(before: &Clearing, other: &Clearing, after: &Clearing) -> Vec<String> {
     let mut differences = Vec::new();
@@ -147,10 +153,13 @@ fn differences(before: &Clearing, other: &Clearing, after: &Clearing) -> Vec<Str
     if lost > 0 {
         differences.push(format!("lacks {lost} payments that have left the outbox"));
     }
+
     let currencies: BTreeSet<_> = after.accounts.keys().chain(other.accounts.keys()).collect();
     for currency in currencies {
-        let [before, other, after] =
-            [before, other, after].map(|clearing| clearing.account(*currency));
+        let before = before.account(*currency);
+        let other = other.account(*currency);
+        let after = after.account(*currency);
+
         if other.received > after.sent {
             differences
                 .push(format!("has received {} payments, of {} sent", other.received, after.sent));
@@ -161,8 +170,10 @@ fn differences(before: &Clearing, other: &Clearing, after: &Clearing) -> Vec<Str
                 other.sent, before.received
             ));
         }
+
         let is_at_rest = (before.sent, before.received) == (other.received, other.sent);
-        let (own, owed) = (before.balance_fen, other.balance_fen);
+        let own = before.balance_fen;
+        let owed = other.balance_fen;
         if is_at_rest && i128::from(own) + i128::from(owed) != 0 {
             differences.push(format!(
                 "owes {owed} fen by its own books, and {} by these",

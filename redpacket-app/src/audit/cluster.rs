@@ -9,8 +9,7 @@ use redpacket_packets::SetId;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{JobState, Report};
-use crate::audit::Auditor;
+use super::{Auditor, JobState, Report};
 use crate::failure::Failure;
 use crate::limits::{AUDIT_POLL, MAX_CLUSTER_AUDITS, MAX_SETS_IN_FLIGHT};
 use crate::sets::{SetCall, Sets};
@@ -18,7 +17,9 @@ use crate::sets::{SetCall, Sets};
 /// Requests an audit of a set, as [`super::Auditor::request`].
 #[derive(bilrost::Message)]
 pub(crate) struct AuditSet {
+    #[bilrost(1)]
     job: u64,
+    #[bilrost(2)]
     is_full: bool,
 }
 
@@ -67,33 +68,49 @@ impl<T: Clone + Send + Sync + 'static> OperatorJobs<T> {
     /// `AUDIT_POLL`.
     pub(crate) async fn request<W>(
         &self,
-        mut job: u64,
+        job: u64,
         work: impl FnOnce(JobProgress) -> W,
     ) -> OperatorJob<T>
     where
         W: Future<Output = Result<T, Failure>> + Send + 'static,
     {
         let known = self.jobs.lock().get(&job).cloned();
-        let StartedJob { progress, mut result } = known.unwrap_or_else(|| {
-            job = rand::random_range(1..=u64::MAX);
-            let (progress_sender, progress) = watch::channel("beginning".to_owned());
-            let (result_sender, result) = watch::channel(None);
-            let work = work(progress_sender);
-            tercet_runtime::spawn(async move {
-                tokio::select! {
-                    ended = work => drop(result_sender.send_replace(Some(ended))),
-                    () = result_sender.closed() => {}
-                }
-            });
-            let started = StartedJob { progress, result };
-            self.jobs.lock().put(job, started.clone());
-            started
-        });
+        let (job, StartedJob { progress, mut result }) = match known {
+            Some(started) => (job, started),
+            None => self.start(work),
+        };
+
         // After the timeout the caller gets the progress.
         let _ = timeout(AUDIT_POLL, result.wait_for(Option::is_some)).await;
+
         let ended = result.borrow().clone();
-        let progress = progress.borrow().clone();
-        ended.map_or(OperatorJob::Running { job, progress }, OperatorJob::Ended)
+        match ended {
+            Some(result) => OperatorJob::Ended(result),
+            None => OperatorJob::Running { job, progress: progress.borrow().clone() },
+        }
+    }
+
+    /// Begins `work` as a new job, and returns the job with its number. The work is cancelled once the
+    /// job is evicted and nobody waits for it.
+    fn start<W>(&self, work: impl FnOnce(JobProgress) -> W) -> (u64, StartedJob<T>)
+    where
+        W: Future<Output = Result<T, Failure>> + Send + 'static,
+    {
+        let job = rand::random_range(1..=u64::MAX);
+        let (progress_sender, progress) = watch::channel("beginning".to_owned());
+        let (result_sender, result) = watch::channel(None);
+
+        let work = work(progress_sender);
+        tercet_runtime::spawn(async move {
+            tokio::select! {
+                ended = work => drop(result_sender.send_replace(Some(ended))),
+                () = result_sender.closed() => {}
+            }
+        });
+
+        let started = StartedJob { progress, result };
+        self.jobs.lock().put(job, started.clone());
+        (job, started)
     }
 }
 
@@ -107,6 +124,7 @@ pub(crate) async fn audit_sets(
     let reports = futures::stream::iter(ids)
         .map(|set| audit_set(&sets, set, is_full, &progress).map_ok(move |report| (set, report)));
     let mut reports = reports.buffered(MAX_SETS_IN_FLIGHT);
+
     let mut sum = Report::new();
     while let Some((set, report)) = reports.try_next().await? {
         sum.add_set(set, report);

@@ -17,8 +17,7 @@ use crate::audit::Auditor;
 use crate::audit::check::{AuditScope, AuditedShards};
 use crate::failure::Failure;
 use crate::limits::{AUDIT_PAUSE_FACTOR, AUDIT_SLOW_FOR, AUDIT_STEP_ROWS, MAX_AUDIT_PAUSE};
-use crate::sets::SetShards;
-use crate::sets::is_packet_shard;
+use crate::sets::{SetShards, is_packet_shard};
 
 /// How far the running audit is.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,6 +30,7 @@ pub(super) struct AuditProgress {
     pub(super) rows_read: u64,
 }
 
+/// The shards of a set, for the duration of one audit.
 pub(super) struct LocalShards<'a> {
     auditor: &'a Auditor,
     stop: &'a watch::Receiver<bool>,
@@ -53,8 +53,8 @@ impl<'a> LocalShards<'a> {
     /// The scope of an audit that begins now.
     pub(super) fn scope(&self) -> AuditScope {
         let shards = &self.auditor.shards;
-        // A read-only or held set does not queue its credits, so none is reported as late.
-        let can_mark = !shards.packets.raft.is_read_only() && !shards.is_held();
+        // A read-only or suspended set does not queue its credits, so none is reported as late.
+        let can_mark = !shards.packets.raft.is_read_only() && !shards.may_be_restored();
         let is_requested = self.auditor.jobs.borrow().is_awaited();
         AuditScope {
             set: shards.id,
@@ -66,22 +66,25 @@ impl<'a> LocalShards<'a> {
     /// After every few rows: publishes the progress, and pauses unless the audit is urgent. Fails
     /// if the node stops.
     fn end_step(&self) -> Result<(), StoreFailure> {
-        let (progress, (began, rows_before)) = (self.progress.get(), self.step.get());
+        let progress = self.progress.get();
+        let (began, rows_before) = self.step.get();
         if progress.rows_read < rows_before + AUDIT_STEP_ROWS {
             return Ok(());
         }
+
         *self.auditor.progress.lock() = progress;
         if !self.auditor.jobs.borrow().is_awaited() && self.began.elapsed() < AUDIT_SLOW_FOR {
             std::thread::sleep((began.elapsed() * AUDIT_PAUSE_FACTOR).min(MAX_AUDIT_PAUSE));
         }
         self.step.set((Instant::now(), progress.rows_read));
+
         let has_stopped = *self.stop.borrow() || self.stop.has_changed().is_err();
-        if has_stopped { Err(StoreFailure("the node stops".to_owned())) } else { Ok(()) }
+        if has_stopped { Err(StoreFailure::new("the node stops".to_owned())) } else { Ok(()) }
     }
 }
 
 fn to_load_error(failure: Failure) -> LoadError {
-    LoadError::Store(StoreFailure(match failure {
+    LoadError::Store(StoreFailure::new(match failure {
         Failure::NotApplied(reason) => reason,
         other => other.to_string(),
     }))
@@ -96,12 +99,13 @@ impl AuditedShards for LocalShards<'_> {
         let scan = |rows: &dyn RowSource, now| {
             scan(&CountedRows { rows, shards: self, may_pause: true }, now)
         };
+
         let SetShards { ledger, packets, .. } = &*self.auditor.shards;
         let scanned = if is_packet_shard(shard_id) {
             // The check for late claims needs the current time.
-            if packets.raft.with_machine(|machine| machine.counts().uncredited > 0).unwrap_or(false)
-                && !is_simulated()
-            {
+            let has_uncredited =
+                packets.raft.with_machine(|machine| machine.counts().uncredited > 0);
+            if has_uncredited.unwrap_or(false) && !is_simulated() {
                 Handle::current().block_on(packets.refresh_time());
             }
             packets.scan(scan)
@@ -118,6 +122,7 @@ impl AuditedShards for LocalShards<'_> {
     ) -> Result<T, LoadError> {
         let read =
             |rows: &dyn RowSource| read(&CountedRows { rows, shards: self, may_pause: false });
+
         let SetShards { ledger, packets, .. } = &*self.auditor.shards;
         let result = if is_packet_shard(shard_id) {
             packets.read_machine(|state| read(state.rows))
@@ -131,9 +136,10 @@ impl AuditedShards for LocalShards<'_> {
         if is_simulated() {
             return Ok(());
         }
+
         let shards = &self.auditor.shards;
-        let (ledger, packets) = (shards.ledger.catch_up(), shards.packets.catch_up());
-        Handle::current().block_on(try_join(ledger, packets)).map(drop).map_err(to_load_error)
+        let caught_up = try_join(shards.ledger.catch_up(), shards.packets.catch_up());
+        Handle::current().block_on(caught_up).map(drop).map_err(to_load_error)
     }
 
     fn show_progress(&self, shard: ShardId, done: u64, total: u64) {
@@ -141,10 +147,11 @@ impl AuditedShards for LocalShards<'_> {
     }
 }
 
+/// Counts the rows that an audit reads, and pauses between its steps.
 struct CountedRows<'a> {
     rows: &'a dyn RowSource,
     shards: &'a LocalShards<'a>,
-    /// Only a snapshot may be held during a pause.
+    /// Only the scan of a snapshot may pause. Any other read would delay the applying of entries.
     may_pause: bool,
 }
 

@@ -6,8 +6,8 @@
 //! while an operator waits for it. A job continues from the [`Checkpoint`] of the last one that
 //! found no damage. A *full* audit is one from the empty checkpoint.
 //!
-//! A periodic audit costs as much as what has happened since the last one. So it leaves a live packet
-//! for its end, and until then checks only its credits.
+//! The cost of a periodic audit is proportional to what has happened since the last one. So it checks a
+//! live packet fully only once that has ended, and until then only its credits.
 
 mod check;
 mod checkpoint;
@@ -22,9 +22,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tercet_machine::LoadError;
+use tercet_machine::{LoadError, StoreFailure};
 use tercet_runtime::{is_simulated, run_on_thread};
 use tokio::sync::watch;
+use tokio::task::JoinError;
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::checkpoint::Checkpoint;
@@ -33,11 +34,37 @@ pub(crate) use self::report::Report;
 use crate::config::Config;
 use crate::failure::Failure;
 use crate::limits::{AUDIT_EVERY, AUDIT_GRACE_MS, AUDIT_POLL, MIN_AUDIT_PAUSE};
-use crate::sets::SetShards;
-use crate::sets::is_packet_shard;
+use crate::sets::{SetShards, is_packet_shard};
 
 /// The file of the checkpoint, in the data directory. The number of the set follows.
 const FILE_NAME: &str = "audit-checkpoint";
+
+/// Why an audit has ended without a report.
+#[derive(Debug, thiserror::Error)]
+enum AuditError {
+    #[error(transparent)]
+    CatchUp(Failure),
+    /// The audit's thread has panicked, or was cancelled.
+    #[error(transparent)]
+    Thread(JoinError),
+    #[error("cannot reset the checkpoint: {0}")]
+    ResetCheckpoint(std::io::Error),
+    /// A shard cannot be read, or the node stops.
+    #[error("{}", .0.message)]
+    Store(StoreFailure),
+    /// A row is damaged.
+    #[error(transparent)]
+    Rows(LoadError),
+}
+
+impl From<LoadError> for AuditError {
+    fn from(error: LoadError) -> Self {
+        match error {
+            LoadError::Store(failure) => Self::Store(failure),
+            other => Self::Rows(other),
+        }
+    }
+}
 
 /// The jobs of one set on this node. They have consecutive numbers.
 #[derive(Debug, Default)]
@@ -74,6 +101,7 @@ impl Jobs {
         if job > self.base && job <= self.requested {
             return job;
         }
+
         let is_full_running = self.is_full && self.begun > self.ended;
         self.is_next_full |= is_full && !is_full_running;
         self.requested = self.begun + 1;
@@ -93,7 +121,12 @@ impl Jobs {
 pub(crate) enum JobState {
     /// The caller repeats the request with the number `job`.
     #[bilrost(tag(1), message)]
-    Running { job: u64, progress: String },
+    Running {
+        #[bilrost(1)]
+        job: u64,
+        #[bilrost(2)]
+        progress: String,
+    },
     #[bilrost(2)]
     Done(Report),
 }
@@ -155,12 +188,14 @@ impl Auditor {
     /// job continues if the caller gives up. Errors: `NotApplied` if a shard cannot be read.
     pub(crate) async fn request(&self, mut job: u64, is_full: bool) -> Result<JobState, Failure> {
         self.jobs.send_modify(|jobs| job = jobs.request(job, is_full));
+
         let mut jobs = self.jobs.subscribe();
         if let Ok(Ok(jobs)) = timeout(AUDIT_POLL, jobs.wait_for(|jobs| jobs.ended >= job)).await
             && let Some(result) = &jobs.result
         {
             return result.clone().map(JobState::Done);
         }
+
         let AuditProgress { shard, done, total, rows_read } = *self.progress.lock();
         let items = if is_packet_shard(shard) { "packets" } else { "journal entries" };
         let mut progress = format!("{rows_read} rows read");
@@ -176,49 +211,56 @@ impl Auditor {
         loop {
             tokio::select! {
                 _ = jobs.wait_for(Jobs::is_awaited) => {}
-                // A simulated audit cannot catch up while it reads, so it needs a set at rest.
+                // A simulated audit cannot catch up while it reads, so it needs an idle set.
                 () = sleep(self.pause), if !is_simulated() => {}
                 _ = stop.wait_for(|stopped| *stopped) => return,
             }
+
             let mut is_full = false;
             self.jobs.send_modify(|jobs| is_full = jobs.begin());
-            let result = self.run_job(is_full, stop.clone()).await.map_err(|reason| {
+            let result = self.run_job(is_full, stop.clone()).await.map_err(|error| {
+                let reason = error.to_string();
                 tracing::warn!(reason, "the audit was interrupted");
                 Failure::NotApplied(format!("the audit was interrupted: {reason}"))
             });
-            self.jobs.send_modify(|jobs| (jobs.ended, jobs.result) = (jobs.begun, Some(result)));
+
+            self.jobs.send_modify(|jobs| {
+                jobs.ended = jobs.begun;
+                jobs.result = Some(result);
+            });
         }
     }
 
-    /// An error is a text for the operator.
+    /// Runs one audit, and logs its violations.
     async fn run_job(
         self: &Arc<Self>,
         is_full: bool,
         stop: watch::Receiver<bool>,
-    ) -> Result<Report, String> {
+    ) -> Result<Report, AuditError> {
         *self.progress.lock() = AuditProgress::default();
         let began = Instant::now();
         let SetShards { ledger, packets, .. } = &*self.shards;
         if is_simulated() {
             futures::try_join!(ledger.catch_up(), packets.catch_up())
-                .map_err(|it| it.to_string())?;
+                .map_err(AuditError::CatchUp)?;
         }
+
         let auditor = Arc::clone(self);
         let checked = run_on_thread(move || auditor.check_rows(is_full, &stop)).await;
-        let (mut report, rows_read) = checked.map_err(|error| error.to_string())??;
+        let (mut report, rows_read) = checked.map_err(AuditError::Thread)??;
         clearing::compare(&self.shards, &mut report).await;
+
         for item in report.items.iter().filter(|item| item.violations > 0) {
-            let (invariant, violations, details) =
-                (item.number, item.violations, item.details.join("; "));
             tracing::error!(
                 set = self.shards.id.0,
-                invariant,
-                violations,
-                details,
+                invariant = item.number,
+                violations = item.violations,
+                details = item.details.join("; "),
                 "audit failed: {}",
                 item.name()
             );
         }
+
         let duration = began.elapsed();
         *self.completed.lock() =
             Some(CompletedAudit { began, duration, rows_read, report: report.clone() });
@@ -230,21 +272,18 @@ impl Auditor {
         &self,
         is_full: bool,
         stop: &watch::Receiver<bool>,
-    ) -> Result<(Report, u64), String> {
+    ) -> Result<(Report, u64), AuditError> {
         let mut from = Checkpoint::load(&self.file);
         if is_full {
             // The file changes first, so that the audit stays full if it is interrupted.
             self.checkpoint.send_replace(Checkpoint::default());
             from = Checkpoint::default();
-            from.save(&self.file)
-                .map_err(|error| format!("cannot reset the checkpoint: {error}"))?;
+            from.save(&self.file).map_err(AuditError::ResetCheckpoint)?;
         }
+
         let shards = LocalShards::new(self, stop);
-        let checked = check::check(&shards, &shards.scope(), from.clone());
-        let (report, checkpoint) = checked.map_err(|error| match error {
-            LoadError::Store(failure) => failure.0,
-            other => other.to_string(),
-        })?;
+        let (report, checkpoint) = check::check(&shards, &shards.scope(), from.clone())?;
+
         if checkpoint != from
             && let Err(error) = checkpoint.save(&self.file)
         {

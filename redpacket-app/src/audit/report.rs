@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use redpacket_ledger::Discrepancy;
-use redpacket_packets::SetId;
-use redpacket_packets::{Invariant, PacketCounts, PacketId};
+use redpacket_ledger::{ChecksumKind, CountKind, Discrepancy};
+use redpacket_packets::{Invariant, PacketCounts, PacketId, SetId};
 
 use crate::limits::{MAX_AUDIT_DETAILS, MAX_DIFFERING_PACKETS};
 
@@ -33,8 +32,11 @@ const LATE_CLAIMS: u32 = 9;
 /// The result for one invariant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct InvariantResult {
+    #[bilrost(1)]
     pub(crate) number: u32,
+    #[bilrost(2)]
     pub(crate) violations: u64,
+    #[bilrost(3)]
     pub(crate) details: Vec<String>,
 }
 
@@ -45,23 +47,30 @@ impl InvariantResult {
     }
 }
 
+/// The result of the audit of one set, or the sum of several.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct Report {
+    #[bilrost(1)]
     pub(crate) items: Vec<InvariantResult>,
     /// The counts of each packet shard.
+    #[bilrost(2)]
     pub(crate) counts: Vec<PacketCounts>,
     /// The first packets about which the two shards of a set disagree.
+    #[bilrost(3)]
     pub(crate) differing_packets: BTreeSet<PacketId>,
     /// Whether the journal ends before entries that dropped packets were compared with.
+    #[bilrost(4)]
     pub(crate) is_journal_short: bool,
     /// The sets that did not answer for the comparison of the clearing accounts.
+    #[bilrost(5)]
     pub(crate) uncompared: BTreeSet<SetId>,
 }
 
 impl Report {
     pub(crate) fn new() -> Self {
-        let item = |(number, _)| InvariantResult { number, ..InvariantResult::default() };
-        Self { items: INVARIANTS.map(item).into(), ..Self::default() }
+        let items =
+            INVARIANTS.map(|(number, _)| InvariantResult { number, ..InvariantResult::default() });
+        Self { items: items.into(), ..Self::default() }
     }
 
     /// Adds the report of a set. The details of violations come before all notes.
@@ -81,7 +90,7 @@ impl Report {
         self.items.iter().all(|item| item.violations == 0)
     }
 
-    /// Whether an invariant is violated that time does not repair.
+    /// Whether there is a violation that will not go away by itself.
     pub(super) fn has_damage(&self) -> bool {
         self.items.iter().any(|item| item.violations > 0 && item.number != LATE_CLAIMS)
     }
@@ -124,17 +133,21 @@ pub(super) const fn packets_invariant(invariant: Invariant) -> u32 {
 pub(super) fn ledger_invariant(discrepancy: &Discrepancy) -> u32 {
     match discrepancy {
         Discrepancy::StatementDiffers { .. }
-        | Discrepancy::ChecksumDiffers { what: "statements" | "statement lengths" } => 10,
+        | Discrepancy::ChecksumDiffers {
+            what: ChecksumKind::Statements | ChecksumKind::StatementLengths,
+        } => 10,
         // A transfer's id is stored without its journal entry, or the entry without the id.
         Discrepancy::TransferEntryDiffers { .. }
         | Discrepancy::TransferLost { .. }
-        | Discrepancy::CountDiffers { what: "transfers", .. } => 12,
+        | Discrepancy::CountDiffers { what: CountKind::Transfers, .. } => 12,
         Discrepancy::SumNotZero { .. }
         | Discrepancy::SumsDiffer { .. }
         | Discrepancy::SuspenseDiffers { .. }
         | Discrepancy::AmountNotPositive { .. }
         | Discrepancy::OrderDiffers { .. }
-        | Discrepancy::ChecksumDiffers { what: "payments of orders" | "refunds of orders" }
+        | Discrepancy::ChecksumDiffers {
+            what: ChecksumKind::OrderPayments | ChecksumKind::OrderRefunds,
+        }
         | Discrepancy::SerialGap { .. } => 1,
         Discrepancy::JournalGap { .. }
         | Discrepancy::ChainBroken { .. }

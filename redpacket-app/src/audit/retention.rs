@@ -42,14 +42,17 @@ async fn drop_due(
     let settled = checkpoint.settled.unwrap_or(0);
     let audited = checkpoint.ledger.last.0;
     let mut previous = None;
+
     while shard.raft.is_active_leader() {
         let command = shard.read_local(|state| {
             retention::drop_command(state.rows, state.now.minus(retention_ms), settled, audited)
         })?;
+        let Some(command) = command else { break };
         // The same command again means that the last one has dropped nothing.
-        let Some(command) = command.filter(|command| previous.as_ref() != Some(command)) else {
+        if previous.as_ref() == Some(&command) {
             break;
-        };
+        }
+
         match shard.propose_with(Urgency::Background, &command, COMMAND_TIMEOUT).await?.reply {
             Reply::Done => previous = Some(command),
             other => return Err(unexpected(&other)),

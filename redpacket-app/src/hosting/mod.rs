@@ -24,7 +24,7 @@ use crate::tenpay::journal_publisher::JournalEncoder;
 
 /// Time for the workers of a set to finish.
 const WORKER_STOP_TIMEOUT: Duration = Duration::from_millis(300);
-/// How often the replicas of a set that is not served are looked at.
+/// How often to check the replicas of a set that is not served.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The replicas on this node.
@@ -55,15 +55,18 @@ impl Host {
         encode: JournalEncoder,
         mut stop: watch::Receiver<bool>,
     ) {
-        let (mut served, mut tasks) = (BTreeSet::new(), FuturesUnordered::new());
+        let mut served = BTreeSet::new();
+        let mut tasks = FuturesUnordered::new();
+
         loop {
             let mut is_incomplete = false;
             for set in self.sets() {
                 if served.contains(&set) {
                     continue;
                 }
+
                 let shards = self.voting_shards(&app, set);
-                // With one damaged replica it does not decline: the other may be the last intact one.
+                // A damaged replica is no reason to decline: the other one may be the last intact copy.
                 self.decline_leadership(set, shards.is_none());
                 if let Some(shards) = shards
                     && !shards.is_damaged()
@@ -75,6 +78,7 @@ impl Host {
                     self.give_up_leadership(&app.replica, set);
                 }
             }
+
             tokio::select! {
                 Some(set) = tasks.next() => drop(served.remove(&set)),
                 Ok(()) = self.ledgers.changed() => {}
@@ -83,12 +87,14 @@ impl Host {
                 () = stopped(&mut stop) => break,
             }
         }
+
         while tasks.next().await.is_some() {}
     }
 
     /// The sets with a replica on this node.
     fn sets(&self) -> BTreeSet<SetId> {
-        let (ledgers, packets) = (self.ledgers.borrow(), self.packets.borrow());
+        let ledgers = self.ledgers.borrow();
+        let packets = self.packets.borrow();
         ledgers.keys().chain(packets.keys()).copied().filter_map(SetId::of_shard).collect()
     }
 
@@ -104,7 +110,8 @@ impl Host {
         })
     }
 
-    /// A leader that hands over to a node with half a set may get the leadership back at once.
+    /// Sets whether this node's replicas decline to lead. A node with only one shard of a set declines,
+    /// so that it is not handed a leadership that it would transfer back at once.
     fn decline_leadership(&self, set: SetId, declines: bool) {
         if let Some(ledger) = self.ledgers.borrow().get(&set.ledger_shard()) {
             ledger.decline_leadership(declines);
@@ -114,21 +121,29 @@ impl Host {
         }
     }
 
-    /// Requests and workers follow the leaders, so a node with half a set must not lead. A move that
-    /// was interrupted leaves such a node, and so does damage.
+    /// Steps down in both shards of a set. Requests and workers follow the leaders, so a node that does
+    /// not serve the set must not lead. An interrupted move leaves such a node, and so does damage.
     fn give_up_leadership(&self, replica: &Arc<RaftNode>, set: SetId) {
-        let (ledger, packets) = (set.ledger_shard(), set.packet_shard());
-        let leads_ledger = self.ledgers.borrow().get(&ledger).is_some_and(RaftGroup::is_leader);
-        let leads_packets = self.packets.borrow().get(&packets).is_some_and(RaftGroup::is_leader);
-        for shard in
-            leads_ledger.then_some(ledger).into_iter().chain(leads_packets.then_some(packets))
-        {
-            let replica = Arc::clone(replica);
-            tercet_runtime::spawn(async move { replica.transfer_leader(shard, None).await });
+        let leads_ledger =
+            self.ledgers.borrow().get(&set.ledger_shard()).is_some_and(RaftGroup::is_leader);
+        let leads_packets =
+            self.packets.borrow().get(&set.packet_shard()).is_some_and(RaftGroup::is_leader);
+
+        if leads_ledger {
+            spawn_leader_transfer(replica, set.ledger_shard());
+        }
+        if leads_packets {
+            spawn_leader_transfer(replica, set.packet_shard());
         }
     }
 }
 
+fn spawn_leader_transfer(replica: &Arc<RaftNode>, shard: ShardId) {
+    let replica = Arc::clone(replica);
+    tercet_runtime::spawn(async move { replica.transfer_leader(shard, None).await });
+}
+
+/// This node's replica of a shard, if the node votes in it.
 fn voter<M: Machine>(
     replicas: &Replicas<M>,
     shard: ShardId,
@@ -150,11 +165,13 @@ async fn serve(
     encode: JournalEncoder,
     mut stop: watch::Receiver<bool>,
 ) -> SetId {
-    let (id, set) = (shards.id, Arc::new(Set::new(app, Arc::new(shards))));
+    let id = shards.id;
+    let set = Arc::new(Set::new(app, Arc::new(shards)));
     let (stop_workers, workers_stop) = watch::channel(false);
     let mut workers = workers::start(app, &set, encode, &workers_stop);
     let served = app.sets.serve(id, set.services());
     tracing::info!(set = id.0, "serving the set");
+
     tokio::select! {
         () = set.shards.closed() => tracing::info!(set = id.0, "the set has left this node"),
         () = set.shards.damaged() => {
@@ -163,12 +180,14 @@ async fn serve(
         }
         () = stopped(&mut stop) => {}
     }
+
     drop(served);
     stop_workers.send_replace(true);
     let finished = async { while workers.join_next().await.is_some() {} };
     if timeout(WORKER_STOP_TIMEOUT, finished).await.is_err() {
         tracing::info!("some workers did not finish in time; other nodes continue their work");
     }
+
     // A closed replica stays listed for a moment.
     sleep(POLL_INTERVAL).await;
     id

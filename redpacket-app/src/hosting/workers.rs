@@ -6,7 +6,7 @@
 //! | leader of the ledger shard | outbox relay, journal publisher, search for orphaned payments, sweep of the suspense account |
 //! | leader of the packet shard | sweep of claims and refunds, dropping of old packets |
 //!
-//! While a restored set is held, only the audit runs, and the watch of the queue.
+//! While a restored set is suspended, only the audit and the monitoring of the queue run.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -36,8 +36,8 @@ use crate::tenpay::journal_publisher::{JournalEncoder, JournalPublisher};
 /// Pause after a consumer has failed.
 const CONSUMER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Pause between two checks whether a held set is released.
-const RELEASE_POLL: Duration = Duration::from_millis(250);
+/// Pause between two checks whether a suspended set has been activated.
+const ACTIVATION_POLL: Duration = Duration::from_millis(250);
 
 /// Starts the tasks of a set.
 pub(super) fn start(
@@ -49,20 +49,33 @@ pub(super) fn start(
     let mut workers = Workers { tasks: JoinSet::new(), shards: &set.shards, stop };
     let config = &app.config;
     let Set { queues, pay, tenpay, .. } = set;
-    let (ledger, packets) = (|| Arc::clone(&set.shards.ledger), || Arc::clone(&set.shards.packets));
+    let SetShards { ledger, packets, .. } = &*set.shards;
+
     // The default outbox stream carries packet payments; `ORDER_EVENTS` carries webhooks.
     for stream in [OutboxStream::default(), ORDER_EVENTS] {
-        let (queues, webhooks) = (queues.clone(), pay.webhooks.clone());
-        workers.spawn(outbox_relay::relay(ledger(), stream, queues, webhooks, stop.clone()));
+        let relay = outbox_relay::relay(
+            Arc::clone(ledger),
+            stream,
+            queues.clone(),
+            pay.webhooks.clone(),
+            stop.clone(),
+        );
+        workers.spawn(relay);
     }
+
     if let Some(topic) = &config.journal_topic {
-        let (queues, topic) = (queues.clone(), queues.name(topic));
-        workers
-            .spawn(JournalPublisher { shard: ledger(), queues, topic, encode }.run(stop.clone()));
+        let publisher = JournalPublisher {
+            shard: Arc::clone(ledger),
+            queues: queues.clone(),
+            topic: queues.name(topic),
+            encode,
+        };
+        workers.spawn(publisher.run(stop.clone()));
     }
+
     let packet_creator = pay.packet_sender.packet_creator.clone();
     let search = OrphanSearch {
-        shard: ledger(),
+        shard: Arc::clone(ledger),
         packet_creator: packet_creator.clone(),
         payments: pay.orphaned_payments.clone(),
     };
@@ -70,11 +83,16 @@ pub(super) fn start(
 
     workers.tasks.spawn(Arc::clone(&set.auditor).run(stop.clone()));
     let checkpoints = set.auditor.checkpoints();
-    workers.spawn(retention::run(packets(), config.packet_retention_ms, checkpoints, stop.clone()));
+    workers.spawn(retention::run(
+        Arc::clone(packets),
+        config.packet_retention_ms,
+        checkpoints,
+        stop.clone(),
+    ));
 
     let credit_worker = Arc::new(CreditWorker::new(tenpay, app.load.clone()));
     let sweep = ClaimSweep {
-        shard: packets(),
+        shard: Arc::clone(packets),
         queues: queues.clone(),
         credit_status: tenpay.credit_status.clone(),
         credit_worker: Arc::clone(&credit_worker),
@@ -91,12 +109,16 @@ pub(super) fn start(
     workers.spawn(consume(queues.clone(), PACKET_PAID, stop.clone(), move |delivery| {
         Arc::clone(&packet_creator).handle(delivery)
     }));
+
     let restored_from = app.replica.restoration().ok().flatten();
     let restoration = restored_from.as_deref().and_then(Restoration::parse);
     workers.tasks.spawn(queues.clone().watch(restoration, stop.clone()));
-    let (queues, mut stopped) = (queues.clone(), stop.clone());
+
+    let queues = queues.clone();
+    let mut stopped = stop.clone();
     workers
         .spawn(async move { queues.create_queue(&queues.name(DEAD_WEBHOOKS), &mut stopped).await });
+
     workers.tasks
 }
 
@@ -107,13 +129,15 @@ struct Workers<'a> {
 }
 
 impl Workers<'_> {
-    /// Begins a task as soon as the set is not held. A set that was released is never held again.
+    /// Starts a task as soon as the set is not suspended. An activated set is never suspended again.
     fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
-        let (shards, mut stop) = (Arc::clone(self.shards), self.stop.clone());
+        let shards = Arc::clone(self.shards);
+        let mut stop = self.stop.clone();
         let task = Box::pin(task);
+
         self.tasks.spawn(async move {
-            while shards.is_held() {
-                if timeout(RELEASE_POLL, stop.wait_for(|stopped| *stopped)).await.is_ok() {
+            while shards.may_be_restored() {
+                if timeout(ACTIVATION_POLL, stop.wait_for(|stopped| *stopped)).await.is_ok() {
                     return;
                 }
             }
@@ -136,6 +160,7 @@ async fn consume<H, W, E>(
     let queue = &queues.name(purpose);
     while !*stop.borrow() {
         queues.create_queue(queue, &mut stop).await;
+
         let consumer = queues.consumer(queue);
         if let Err(error) = consumer.run(handle.clone(), WORKER_CONCURRENCY, stop.clone()).await {
             tracing::warn!(queue, %error, "cannot consume the queue; retrying");

@@ -60,11 +60,19 @@ impl DegradationSettings {
         Ok(self)
     }
 
+    /// The settings that differ from their defaults.
     fn to_strings(self) -> Vec<String> {
-        let lists = self.has_lists_off.then(|| "lists=off".to_owned());
-        let grabs = self.grabs_per_s.map(|count| format!("grabs={count}"));
-        let credits = self.has_queued_credits.then(|| "credits=queued".to_owned());
-        [lists, grabs, credits].into_iter().flatten().collect()
+        let mut settings = Vec::new();
+        if self.has_lists_off {
+            settings.push("lists=off".to_owned());
+        }
+        if let Some(count) = self.grabs_per_s {
+            settings.push(format!("grabs={count}"));
+        }
+        if self.has_queued_credits {
+            settings.push("credits=queued".to_owned());
+        }
+        settings
     }
 
     fn read(file: &Path) -> Result<Self, DegradationError> {
@@ -100,6 +108,7 @@ impl Degradation {
             tracing::error!(%error, "cannot load the degradation settings; everything is on");
             DegradationSettings::default()
         });
+
         if settings != DegradationSettings::default() {
             tracing::warn!(?settings, "the node starts degraded");
         }
@@ -110,15 +119,17 @@ impl Degradation {
     pub(crate) fn check(&self, class: RequestClass) -> Result<(), Failure> {
         let state = self.state.lock();
         let DegradationState { settings, grabs } = &*state;
-        let is_off = match class {
-            RequestClass::List => settings.has_lists_off,
-            RequestClass::Grab => settings.grabs_per_s == Some(0),
-            _ => return Ok(()),
-        };
-        if is_off {
-            return Err(Failure::Busy { after_ms: RETRY_AFTER_MS });
+
+        match class {
+            RequestClass::List if settings.has_lists_off => {
+                Err(Failure::Busy { after_ms: RETRY_AFTER_MS })
+            }
+            RequestClass::Grab if settings.grabs_per_s == Some(0) => {
+                Err(Failure::Busy { after_ms: RETRY_AFTER_MS })
+            }
+            RequestClass::Grab => grabs.check(&()),
+            _ => Ok(()),
         }
-        if class == RequestClass::Grab { grabs.check(&()) } else { Ok(()) }
     }
 
     /// Whether the setting `credits=queued` is on, so that opens skip the ledger and queue their
@@ -141,6 +152,7 @@ impl Degradation {
             .iter()
             .map(String::as_str)
             .try_fold(before, DegradationSettings::with_setting)?;
+
         tercet_replica::replace_file(&file, &settings.to_strings().join("\n"))?;
         if settings != before {
             tracing::warn!(?settings, "degradation settings changed");

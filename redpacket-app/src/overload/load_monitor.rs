@@ -20,11 +20,11 @@ use crate::limits::{MAX_DELAY_FOR_SENDS, MAX_DELAY_FOR_TAPS};
 const PROBE_EVERY: Duration = Duration::from_millis(20);
 /// The delay is an average over about this time.
 const SMOOTHING: Duration = Duration::from_millis(200);
-/// If a probe has waited with fewer requests, its delay has another cause than their load.
+/// A probe's delay is ignored if there are fewer requests than this: it then has another cause than load.
 const MIN_WAITING_REQUESTS: usize = 16;
 /// A peak lasts this long after somebody had to wait. The waiting room keeps the delay low, so the
 /// delay alone would not show it.
-const PEAK_HOLD: Duration = Duration::from_secs(1);
+const PEAK_DURATION: Duration = Duration::from_secs(1);
 
 /// The load of a node. Clones share it.
 #[derive(Clone, Debug)]
@@ -61,7 +61,10 @@ impl Load {
     /// The average delay, if the waiting probe ended now. Without a probe, it decays.
     fn delay(&self, now: Instant) -> Duration {
         let is_loaded = self.arrivals + self.running >= MIN_WAITING_REQUESTS;
-        let sample = self.probe.filter(|_| is_loaded).map_or(Duration::ZERO, |began| now - began);
+        let sample = match self.probe {
+            Some(began) if is_loaded => now - began,
+            _ => Duration::ZERO,
+        };
         let Some((average, at)) = self.average else { return sample };
 
         let kept = (-(now - at).div_duration_f64(SMOOTHING)).exp();
@@ -105,15 +108,15 @@ impl LoadMonitor {
         self.load.lock().refused_at = Some(Instant::now());
     }
 
-    /// Whether the node has more people than it can serve, so that an open leaves its credit to the queue.
+    /// Whether the node is overloaded, so that an open sends its credit to the queue instead of booking it.
     pub(crate) fn is_in_peak(&self) -> bool {
         let now = Instant::now();
         let load = self.load.lock();
         load.delay(now) >= MAX_DELAY_FOR_SENDS
-            || load.refused_at.is_some_and(|at| now - at < PEAK_HOLD)
+            || load.refused_at.is_some_and(|at| now - at < PEAK_DURATION)
     }
 
-    /// Waits while the node has no time even for opens, but at most for `max_wait`.
+    /// Waits while the node is so overloaded that it throttles opens, but at most for `max_wait`.
     pub(crate) async fn wait_for_spare_time(&self, max_wait: Duration) {
         let deadline = Instant::now() + max_wait;
         while self.delay() >= MAX_DELAY_FOR_TAPS && Instant::now() < deadline {
@@ -122,7 +125,7 @@ impl LoadMonitor {
     }
 
     async fn probe(self) {
-        // A new task runs next. After a yield it is behind all that are ready.
+        // Tokio runs a new task next. Only after a yield does it queue behind all tasks that are ready.
         yield_now().await;
         if !tercet_runtime::is_simulated() {
             // This fails only while the node stops.

@@ -1,5 +1,5 @@
-//! What all systems know of the load: how busy the node is, what an operator has turned off, and
-//! rate limits. `access` decides with these who is let in.
+//! The state of load that all systems share: how busy the node is, what an operator has turned off, and
+//! rate limits. `access` uses them to decide which requests are admitted.
 
 pub(crate) mod degradation;
 mod load_monitor;

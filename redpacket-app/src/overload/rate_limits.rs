@@ -58,8 +58,10 @@ impl<K: Clone + Eq + Hash> KeyedRateLimiter<K> {
     }
 
     fn new(quota: Option<Quota>) -> Self {
-        let states = || RecentKeys(Mutex::new(LruCache::sparse(MAX_CACHE_KEYS)));
-        Self(quota.map(|quota| RateLimiter::new(quota, states(), DefaultClock::default())))
+        Self(quota.map(|quota| {
+            let states = RecentKeys(Mutex::new(LruCache::sparse(MAX_CACHE_KEYS)));
+            RateLimiter::new(quota, states, DefaultClock::default())
+        }))
     }
 
     /// Counts a request of `key`. Errors: `Busy` if the key has reached its limit.
@@ -80,7 +82,7 @@ struct WrongGuesses {
     previous: Instant,
 }
 
-/// Counts wrong passwords of packets by key. Wrong payment passwords are counted by the ledger.
+/// Counts wrong passphrases of packets by key. Wrong payment passwords are counted by the ledger.
 #[derive(Debug)]
 pub(crate) struct GuessLimiter<K: Eq + Hash>(Mutex<LruCache<K, WrongGuesses>>);
 
@@ -97,22 +99,23 @@ impl<K: Eq + Hash> GuessLimiter<K> {
         guesses.is_some_and(|guesses| guesses.count >= MAX_GUESSES && !guesses.is_expired(now))
     }
 
-    /// Counts a guess as wrong. Callers count it before they compare the password, and undo that
+    /// Counts a guess as wrong. Callers count it before they compare the passphrase, and undo that
     /// with [`Self::uncount`].
     pub(crate) fn count(&self, key: K, now: Instant) {
         let mut by_key = self.0.lock();
-        let no_guesses = || WrongGuesses { count: 0, last: now, previous: now };
-        let guesses = by_key.get_or_insert_mut(key, no_guesses);
+        let guesses =
+            by_key.get_or_insert_mut(key, || WrongGuesses { count: 0, last: now, previous: now });
+
         let count = if guesses.is_expired(now) { 0 } else { guesses.count };
-        let count = count.saturating_add(1);
-        *guesses = WrongGuesses { count, last: now, previous: guesses.last };
+        *guesses = WrongGuesses { count: count + 1, last: now, previous: guesses.last };
     }
 
     /// Undoes the last [`Self::count`] when the guess was not wrong. A success must not reset the
-    /// counter to zero: reopening an already claimed share succeeds with any password, so a user
+    /// counter to zero: reopening an already claimed share succeeds with any passphrase, so a user
     /// could clear the counter at will.
     pub(crate) fn uncount(&self, key: &K) {
         if let Some(guesses) = self.0.lock().peek_mut(key) {
+            // The counter may have expired, or been evicted, since this guess was counted.
             guesses.count = guesses.count.saturating_sub(1);
             guesses.last = guesses.previous;
         }

@@ -9,9 +9,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use redpacket_packets::limits::MAX_PAGE_ITEMS;
-use redpacket_packets::{
-    Audience, Chat, ChatId, Command, Refusal, Reply, SetId, UserId, lists, read,
-};
+use redpacket_packets::{Audience, Chat, ChatId, Command, Refusal, Reply, UserId, lists, read};
 use tercet_machine::{LoadError, RowSource, TimestampMs};
 
 use crate::failure::{self, Failure, after_commit, unexpected};
@@ -30,9 +28,17 @@ tercet_machine::newtype!(InvitationCode(u128));
 /// A chat as a member or an invited user sees it.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct ChatView {
+    #[bilrost(1)]
     pub(crate) chat: Chat,
     /// `None` if the invitation has expired.
+    #[bilrost(2)]
     pub(crate) invitation: Option<InvitationCode>,
+}
+
+/// A chat, and whether the user who reads it is a member.
+struct VisibleChat {
+    view: ChatView,
+    is_member: bool,
 }
 
 /// What a user does with a chat.
@@ -40,17 +46,33 @@ pub(crate) struct ChatView {
 pub(crate) enum ChatAction {
     /// Refuses: as [`Command::CreateChat`].
     #[bilrost(tag(1), message)]
-    Create { name: String, owner_name: String },
+    Create {
+        #[bilrost(1)]
+        name: String,
+        #[bilrost(2)]
+        owner_name: String,
+    },
     /// For a member, or with the code of the invitation. Refuses: `ChatUnknown`, `NotMember`
     /// (without a code), `InvitationInvalid`.
     #[bilrost(tag(2), message)]
-    Read { code: Option<InvitationCode> },
+    Read {
+        #[bilrost(1)]
+        code: Option<InvitationCode>,
+    },
     /// Refuses: as [`Command::JoinChat`].
     #[bilrost(tag(3), message)]
-    Join { code: InvitationCode, name: String },
+    Join {
+        #[bilrost(1)]
+        code: InvitationCode,
+        #[bilrost(2)]
+        name: String,
+    },
     /// Refuses: as [`Command::RemoveFromChat`].
     #[bilrost(tag(4), message)]
-    Remove { member: UserId },
+    Remove {
+        #[bilrost(1)]
+        member: UserId,
+    },
     /// Refuses: as [`Command::ReplaceInvitation`].
     #[bilrost(tag(5), message)]
     ReplaceInvitation,
@@ -60,8 +82,11 @@ tercet_machine::tagged_enum!(ChatAction::ReplaceInvitation);
 /// Reads or changes a chat for a user, and returns the chat.
 #[derive(bilrost::Message)]
 pub(crate) struct UseChat {
+    #[bilrost(1)]
     chat: ChatId,
+    #[bilrost(2)]
     user: UserId,
+    #[bilrost(3)]
     action: ChatAction,
 }
 
@@ -71,7 +96,9 @@ impl SetCall for UseChat {
     const UNKNOWN_SET: failure::Refusal = CHAT_UNKNOWN;
 
     async fn run(self, red_packet: &RedPacket) -> Result<ChatView, Failure> {
-        let (Self { chat, user, action }, chats) = (self, &red_packet.chats);
+        let Self { chat, user, action } = self;
+        let chats = &red_packet.chats;
+
         let command = match action {
             ChatAction::Read { code } => return chats.read(chat, user, code).await,
             ChatAction::Create { name, owner_name } => {
@@ -84,8 +111,9 @@ impl SetCall for UseChat {
                     .packets
                     .read_linearizable(|state| read::chat_in(state.rows, chat.set(), chat));
                 let invitation = read.await?.ok_or(Refusal::ChatUnknown)?.invitation;
+
                 if code != chats.code(chat, invitation) {
-                    // This may be the repeat of a member.
+                    // A member who repeats the request gets the chat, even with an outdated code.
                     return chats.read(chat, user, Some(code)).await;
                 }
                 Command::JoinChat { chat, user, invitation, name }
@@ -95,9 +123,10 @@ impl SetCall for UseChat {
             }
             ChatAction::ReplaceInvitation => Command::ReplaceInvitation { chat, owner: user },
         };
+
         // A user who was removed meanwhile must not see the next invitation.
         match chats.change(chat, user, &command).await? {
-            Some((view, true)) => Ok(view),
+            Some(VisibleChat { view, is_member: true }) => Ok(view),
             _ => Err(Failure::Unknown("the user has left the chat meanwhile".to_owned())),
         }
     }
@@ -106,7 +135,9 @@ impl SetCall for UseChat {
 /// Ends a user's membership. The member who has been in the chat longest succeeds its owner.
 #[derive(bilrost::Message)]
 pub(crate) struct LeaveChat {
+    #[bilrost(1)]
     chat: ChatId,
+    #[bilrost(2)]
     user: UserId,
 }
 
@@ -122,6 +153,7 @@ impl SetCall for LeaveChat {
             .packets
             .read_linearizable(|state| read::successor(state.rows, chat, user));
         let command = Command::LeaveChat { chat, user, successor: successor.await? };
+
         match red_packet.chats.change(chat, user, &command).await {
             Err(failure) if failure == Refusal::SuccessorNeeded.into() => {
                 Err(Failure::NotApplied("the members of the chat have changed: retry".to_owned()))
@@ -134,13 +166,16 @@ impl SetCall for LeaveChat {
 /// A page of a chat's members, ordered by id. It begins after the user `after`.
 #[derive(bilrost::Message)]
 pub(crate) struct ListMembers {
+    #[bilrost(1)]
     pub(crate) chat: ChatId,
+    #[bilrost(2)]
     pub(crate) after: Option<UserId>,
 }
 
 /// Users with their displayed names.
 #[derive(bilrost::Message)]
 pub(crate) struct Members {
+    #[bilrost(1)]
     pub(crate) members: Vec<(UserId, String)>,
 }
 
@@ -161,7 +196,9 @@ impl SetCall for ListMembers {
 /// Checks that users are in a chat. Refuses: `NotMember`.
 #[derive(bilrost::Message)]
 pub(crate) struct CheckMembers {
+    #[bilrost(1)]
     pub(crate) chat: ChatId,
+    #[bilrost(2)]
     pub(crate) users: Vec<UserId>,
 }
 
@@ -186,7 +223,9 @@ impl SetCall for CheckMembers {
 /// The members of a chat who had joined at a time.
 #[derive(bilrost::Message)]
 pub(crate) struct GetAudience {
+    #[bilrost(1)]
     pub(crate) chat: ChatId,
+    #[bilrost(2)]
     pub(crate) at: TimestampMs,
 }
 
@@ -203,7 +242,7 @@ impl SetCall for GetAudience {
     }
 }
 
-/// The chats of one set, and the way of its users to all chats.
+/// The chats of one set. Through it, the set's users also reach the chats of other sets.
 pub(crate) struct Chats {
     pub(crate) shards: Arc<SetShards>,
     /// Derives the codes of invitations, so that no row or log entry has one.
@@ -232,7 +271,7 @@ impl Chats {
         self.show_change(chat).await
     }
 
-    /// Lets the user's next request to this node see the notice of a change.
+    /// Waits until this node has applied the notice of a change, so that the user's next request sees it.
     async fn show_change(&self, chat: ChatId) -> Result<(), Failure> {
         if chat.set() == self.shards.id {
             return Ok(());
@@ -250,12 +289,18 @@ impl Chats {
             .shards
             .packets
             .read_linearizable_with_time(|state| self.view(state.rows, state.now, chat, user));
-        match read.await?.ok_or(Refusal::ChatUnknown)? {
-            (view, true) => Ok(view),
-            _ if code.is_none() => Err(Refusal::NotMember.into()),
-            (view, _) if view.invitation == code => Ok(view),
-            _ => Err(Refusal::InvitationInvalid.into()),
+        let VisibleChat { view, is_member } = read.await?.ok_or(Refusal::ChatUnknown)?;
+
+        if is_member {
+            return Ok(view);
         }
+        if code.is_none() {
+            return Err(Refusal::NotMember.into());
+        }
+        if view.invitation != code {
+            return Err(Refusal::InvitationInvalid.into());
+        }
+        Ok(view)
     }
 
     /// Commits a command of `user`, and waits for its notices. Returns as [`Self::view`].
@@ -264,22 +309,28 @@ impl Chats {
         chat: ChatId,
         user: UserId,
         command: &Command,
-    ) -> Result<Option<(ChatView, bool)>, Failure> {
+    ) -> Result<Option<VisibleChat>, Failure> {
         let shard = &self.shards.packets;
         let index = commit(shard, command).await?;
+
         let view = shard
             .read_after_commit(index, |state| self.view(state.rows, state.now, chat, user))
             .await?;
+
         let former_member = match *command {
             Command::LeaveChat { user, .. } | Command::RemoveFromChat { user, .. } => {
                 Some(user.set())
             }
             _ => None,
         };
-        let sets = view.iter().flat_map(|(view, _)| view.chat.sets.keys().copied());
-        let delivered =
-            |set: SetId| shard.wait_delivered(index, set.packet_shard(), CHAT_NOTICE_TIMEOUT);
-        let deliveries: Vec<_> = sets.chain(former_member).map(delivered).collect();
+        let member_sets = view.iter().flat_map(|visible| visible.view.chat.sets.keys().copied());
+        let deliveries: Vec<_> = member_sets
+            .chain(former_member)
+            .map(|set| shard.wait_delivered(index, set.packet_shard(), CHAT_NOTICE_TIMEOUT))
+            .collect();
+
+        // The last delivery is the one to the former member's set. A removed member can open packets
+        // until it has arrived, so a removal is not confirmed before that.
         let is_last_delivered = join_all(deliveries).await.pop();
         if matches!(command, Command::RemoveFromChat { .. }) && is_last_delivered == Some(false) {
             return Err(Failure::Unknown("the member's set does not know it yet".to_owned()));
@@ -287,17 +338,20 @@ impl Chats {
         Ok(view)
     }
 
-    /// A chat, and whether `user` is in it.
+    /// Reads a chat for `user`. Returns `None` if it does not exist.
     fn view(
         &self,
         rows: &dyn RowSource,
         now: TimestampMs,
         id: ChatId,
         user: UserId,
-    ) -> Result<Option<(ChatView, bool)>, LoadError> {
+    ) -> Result<Option<VisibleChat>, LoadError> {
         let Some(chat) = read::chat_in(rows, id.set(), id)? else { return Ok(None) };
-        let invitation = (now < chat.invitation_expires).then(|| self.code(id, chat.invitation));
-        Ok(Some((ChatView { chat, invitation }, read::is_member(rows, id, user)?)))
+
+        let invitation =
+            if now < chat.invitation_expires { Some(self.code(id, chat.invitation)) } else { None };
+        let is_member = read::is_member(rows, id, user)?;
+        Ok(Some(VisibleChat { view: ChatView { chat, invitation }, is_member }))
     }
 
     fn code(&self, chat: ChatId, invitation: u64) -> InvitationCode {

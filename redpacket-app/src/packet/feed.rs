@@ -20,9 +20,9 @@ use crate::packet::user_state::{ListedItem, ShownTimeline, UserState, read_state
 use crate::tenpay::accounts::Balance;
 use crate::tenpay::ledger_writer::status_in_wallet;
 
-/// What a phone has to learn.
+/// What is sent to a phone.
 pub(crate) enum FeedEvent {
-    /// Its session may have ended. What follows must not be sent before that is checked.
+    /// The session may have ended. It must be checked before any further event is sent.
     Login,
     State(Box<UserState>),
     Balance(Balance),
@@ -32,6 +32,7 @@ pub(crate) enum FeedEvent {
     Received(Box<ListedItem<ReceivedShare>>),
 }
 
+/// Turns the updates of the notifier into the events for one phone.
 pub(crate) struct Feed {
     home: Arc<RedPacket>,
     user: UserId,
@@ -40,14 +41,14 @@ pub(crate) struct Feed {
     /// The chats that the phone has, each with the user's membership.
     memberships: BTreeMap<ChatId, u64>,
     balance: Option<Balance>,
-    /// The shares that have not arrived, as the phone has them, the newest first.
+    /// The shares that have not arrived, with the status that the phone was last sent, newest first.
     waiting: VecDeque<ListedItem<ReceivedShare>>,
     /// The status of a share can change without a change of the wallet.
     next_share_check: Instant,
 }
 
 impl Feed {
-    /// The user is of the set of `home`.
+    /// `home` must be the user's own set.
     pub(crate) fn new(home: Arc<RedPacket>, user: UserId, shown: ShownTimeline) -> Self {
         Self {
             subscription: home.notifier.subscribe(user),
@@ -104,8 +105,11 @@ impl Feed {
         let shards = &self.home.shards;
         self.memberships = shards.packets.read_local(|state| {
             let mut chats = lists::chats_of(state.rows, self.user, None, MAX_PAGE_ITEMS)?;
-            if let ShownTimeline::Chat(chat) = self.shown {
-                chats.extend(read::membership(state.rows, chat, self.user)?.map(|it| (chat, it)));
+            // The chat that is shown may be beyond the first page.
+            if let ShownTimeline::Chat(chat) = self.shown
+                && let Some(membership) = read::membership(state.rows, chat, self.user)?
+            {
+                chats.push((chat, membership));
             }
             Ok::<_, LoadError>(chats.into_iter().collect())
         })?;
@@ -114,7 +118,7 @@ impl Feed {
         let state = read_state(shards, &self.home.tenpay.accounts, self.user, self.shown)?;
         self.balance = state.balance;
         self.waiting =
-            state.received.iter().filter(|(_, it)| !it.status.is_final()).cloned().collect();
+            state.received.iter().filter(|(_, share)| !share.status.is_final()).cloned().collect();
         Ok(state)
     }
 
@@ -129,7 +133,9 @@ impl Feed {
         let balance = self.home.tenpay.accounts.local_balance(self.user.account())?;
         if balance != self.balance {
             self.balance = balance;
-            events.extend(balance.map(FeedEvent::Balance));
+            if let Some(balance) = balance {
+                events.push(FeedEvent::Balance(balance));
+            }
         }
         Ok(())
     }
@@ -137,8 +143,10 @@ impl Feed {
     fn add_share(&mut self, packet: PacketId, events: &mut Vec<FeedEvent>) -> Result<(), Failure> {
         let shards = &self.home.shards;
         let item = shards.packets.read_local(|state| {
-            let item = lists::packet_item(state.rows, shards.id, packet)?;
-            item.map_or(Ok(None), |item| lists::received_item(state.rows, self.user, packet, item))
+            match lists::packet_item(state.rows, shards.id, packet)? {
+                Some(item) => lists::received_item(state.rows, self.user, packet, item),
+                None => Ok(None),
+            }
         })?;
         let Some(item) = item else { return Ok(()) };
 

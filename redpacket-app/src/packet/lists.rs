@@ -47,14 +47,12 @@ pub(crate) fn received(
     let ListPage { items, next } = shards
         .packets
         .read_local(|state| lists::received(state.rows, user, page.after, page.limit))?;
-    let with_status = |(cursor, item): (ListCursor, ReceivedItem)| {
+
+    let shares = items.into_iter().map(|(cursor, item)| {
         let status = status_in_wallet(shards, cursor.packet, item.claim.share)?;
         Ok((cursor, ReceivedShare { item, status }))
-    };
-    Ok(ListPage {
-        items: items.into_iter().map(with_status).collect::<Result<_, Failure>>()?,
-        next,
-    })
+    });
+    Ok(ListPage { items: shares.collect::<Result<_, Failure>>()?, next })
 }
 
 /// Direct packets for a user, the newest first.
@@ -74,12 +72,14 @@ pub(crate) async fn check_member(
     user: UserId,
 ) -> Result<(), Failure> {
     let shard = &shards.packets;
-    if shard.read_local(|state| membership(state.rows, chat, user))?.is_some()
-        || shard.read_linearizable(|state| membership(state.rows, chat, user)).await?.is_some()
-    {
-        Ok(())
-    } else {
-        Err(Refusal::NotMember.into())
+    if shard.read_local(|state| membership(state.rows, chat, user))?.is_some() {
+        return Ok(());
+    }
+
+    // The user may have joined on a node that is ahead of this one.
+    match shard.read_linearizable(|state| membership(state.rows, chat, user)).await? {
+        Some(_) => Ok(()),
+        None => Err(Refusal::NotMember.into()),
     }
 }
 
@@ -95,9 +95,13 @@ pub(crate) fn of_chat(
         let page = lists::of_chat(state.rows, shards.id, chat, page.after, page.limit)?;
         Ok::<_, LoadError>((membership(state.rows, chat, user)?, page))
     })?;
+
     page.items.retain(|(_, item)| item.packet.was_sent_to(membership));
+
     // The list ends with the first page whose last packet is older than the membership.
-    page.next = page.next.filter(|next| page.items.last().is_some_and(|(last, _)| last == next));
+    if page.next != page.items.last().map(|(cursor, _)| *cursor) {
+        page.next = None;
+    }
     Ok(page)
 }
 
@@ -110,7 +114,9 @@ pub(crate) fn chats(
     shards.packets.read_local(|state| {
         let mut chats = Vec::new();
         for (id, _) in lists::chats_of(state.rows, user, after, MAX_PAGE_ITEMS)? {
-            chats.extend(read::chat_in(state.rows, shards.id, id)?.map(|chat| (id, chat)));
+            if let Some(chat) = read::chat_in(state.rows, shards.id, id)? {
+                chats.push((id, chat));
+            }
         }
         Ok::<_, LoadError>(chats)
     })

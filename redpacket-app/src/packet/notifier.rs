@@ -1,10 +1,10 @@
-//! Tells the [feeds](super::feed) of this node's phones what has changed in its replicas.
+//! Notifies the [feeds](super::feed) of this node's phones of the changes in its replicas.
 //!
 //! ```text
-//!  apply ── changed rows ──> untold changes ── read once ──> the mailbox of each phone that it concerns
+//!  apply ── changed rows ──> pending changes ── read once ──> the mailbox of each phone that it concerns
 //! ```
 //!
-//! Invariant: no change is lost. If a list on this way is full, its phones get their whole state again.
+//! Invariant: no change is lost. If one of these buffers overflows, its phones reload their whole state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -20,11 +20,11 @@ use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
 use crate::failure::Failure;
-use crate::limits::{MAX_RELOADS_AT_ONCE, MAX_UNREAD_UPDATES, MAX_UNTOLD_CHANGES, NOTIFY_EVERY};
+use crate::limits::{MAX_PENDING_CHANGES, MAX_RELOADS_AT_ONCE, MAX_UNREAD_UPDATES, NOTIFY_EVERY};
 use crate::packet::timeline::{TimelineItem, with_claims};
 use crate::sets::{SetShards, Sets};
 
-/// What a feed is told.
+/// A notification for a feed.
 #[derive(Clone, Debug)]
 pub(super) enum Update {
     /// The whole state has to be read again.
@@ -43,9 +43,15 @@ pub(super) enum Update {
 pub(crate) struct PacketUpdate {
     pub(crate) cursor: ListCursor,
     pub(crate) item: TimelineItem,
-    /// The event for those who may not open the packet, and for those who may. The first stream that
-    /// sends one encodes it for all.
-    pub(crate) events: [OnceLock<Bytes>; 2],
+    pub(crate) encoded: EncodedEvents,
+}
+
+/// Caches the two forms of a packet's event. The first stream that sends one encodes it for all.
+#[derive(Debug, Default)]
+pub(crate) struct EncodedEvents {
+    /// For the users who may open the packet.
+    pub(crate) for_recipients: OnceLock<Bytes>,
+    pub(crate) for_others: OnceLock<Bytes>,
 }
 
 /// What a feed subscribes to, within its user's set.
@@ -73,6 +79,7 @@ struct Mailbox {
 impl Mailbox {
     fn push(&self, update: Update) {
         let mut updates = self.updates.lock();
+        // A reload covers all later updates too.
         if matches!(updates.first(), Some(Update::Reload)) {
             return;
         }
@@ -93,12 +100,13 @@ type Mailboxes = BTreeMap<u64, Arc<Mailbox>>;
 /// The notifier of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Notifier {
-    untold: Mutex<BTreeSet<(SetId, SetChange)>>,
-    has_untold: Notify,
+    /// The changes for which no notification has been sent yet.
+    pending: Mutex<BTreeSet<(SetId, SetChange)>>,
+    has_pending: Notify,
     topics: Mutex<BTreeMap<(SetId, Topic), Mailboxes>>,
-    /// The phones that have yet to get their whole state again. All at once would stall the node.
+    /// The phones that still have to reload their state. Reloading all at once would stall the node.
     stale: Mutex<Mailboxes>,
-    /// Without any, the shards record no changes.
+    /// The number of subscriptions. While it is zero, no changes are recorded.
     subscriptions: AtomicUsize,
     next_number: AtomicU64,
 }
@@ -131,20 +139,20 @@ impl Notifier {
     }
 
     fn record(&self, set: SetId, change: SetChange) {
-        let mut untold = self.untold.lock();
-        let is_full = untold.len() >= MAX_UNTOLD_CHANGES;
-        untold.insert((set, if is_full { SetChange::Everything } else { change }));
-        if untold.len() == 1 {
-            self.has_untold.notify_one();
+        let mut pending = self.pending.lock();
+        let is_full = pending.len() >= MAX_PENDING_CHANGES;
+        pending.insert((set, if is_full { SetChange::Everything } else { change }));
+        if pending.len() == 1 {
+            self.has_pending.notify_one();
         }
     }
 
-    /// Tells the changes, for ever.
+    /// Sends notifications for the pending changes, in batches. It never returns.
     pub(crate) async fn run(self: Arc<Self>, sets: Arc<Sets>) {
         loop {
-            self.has_untold.notified().await;
+            self.has_pending.notified().await;
 
-            let changes = std::mem::take(&mut *self.untold.lock());
+            let changes = std::mem::take(&mut *self.pending.lock());
             for (set, change) in changes {
                 // The streams of a set that has left this node end by themselves.
                 if let Some(shards) = sets.local::<SetShards>(set)
@@ -180,6 +188,7 @@ impl Notifier {
         Ok(())
     }
 
+    /// Schedules a reload for every phone of a set.
     fn reload_all(&self, set: SetId) {
         for ((home, topic), mailboxes) in &*self.topics.lock() {
             if *home == set && matches!(topic, Topic::User(_)) {
@@ -188,13 +197,14 @@ impl Notifier {
         }
     }
 
+    /// Starts the next few scheduled reloads, and asks for another round if more may be left.
     fn reload_some(&self) {
         let mut stale = self.stale.lock();
         for _ in 0..MAX_RELOADS_AT_ONCE {
             let Some((_, mailbox)) = stale.pop_first() else { return };
             mailbox.push(Update::Reload);
         }
-        self.has_untold.notify_one();
+        self.has_pending.notify_one();
     }
 
     fn tell_user(&self, set: SetId, user: UserId, update: &Update) {
@@ -211,19 +221,23 @@ impl Notifier {
         Ok(())
     }
 
-    /// Tells the sender and the recipients of a packet. A new claim concerns only the sender and its `holder`.
+    /// Notifies the sender and the recipients of a packet. A new claim concerns only the sender and
+    /// its `claimant`.
     fn tell_packet(
         &self,
         shards: &SetShards,
         packet: PacketId,
-        holder: Option<UserId>,
+        claimant: Option<UserId>,
     ) -> Result<(), Failure> {
         let shard = &shards.packets;
         let item = shard.read_local(|state| lists::packet_item(state.rows, shards.id, packet))?;
         let Some(item) = item else { return Ok(()) };
 
         let terms = &item.packet.terms;
-        let audience = holder.map_or_else(|| recipients_of(&terms.kind), Topic::User);
+        let audience = match claimant {
+            Some(user) => Topic::User(user),
+            None => recipients_of(&terms.kind),
+        };
         let mailboxes = self.mailboxes(shards.id, &[audience, Topic::User(terms.sender)]);
         if mailboxes.is_empty() {
             return Ok(());
@@ -231,12 +245,12 @@ impl Notifier {
 
         let cursor = ListCursor { at: item.packet.created, packet };
         let item =
-            shard.read_local(|state| with_claims(state.rows, holder, packet, item.clone()))?;
+            shard.read_local(|state| with_claims(state.rows, claimant, packet, item.clone()))?;
         let luckiest = item.luckiest.as_ref().map(|claim| claim.user);
-        let update = PacketUpdate { cursor, item, events: Default::default() };
+        let update = PacketUpdate { cursor, item, encoded: EncodedEvents::default() };
         push_to_all(&mailboxes, &Update::Packet(Arc::new(update)));
 
-        if let Some(user) = holder.or(luckiest) {
+        if let Some(user) = claimant.or(luckiest) {
             self.tell_user(shards.id, user, &Update::Share(packet));
         }
         Ok(())
@@ -281,7 +295,7 @@ impl Subscription {
         std::mem::take(&mut *self.mailbox.updates.lock())
     }
 
-    /// Replaces the chats.
+    /// Follows these chats instead of the previous ones.
     pub(super) fn follow_chats(&mut self, chats: impl IntoIterator<Item = ChatId>) {
         self.set_topics(
             chats.into_iter().map(Topic::Chat).chain([Topic::User(self.user)]).collect(),
@@ -291,6 +305,7 @@ impl Subscription {
     fn set_topics(&mut self, topics: Vec<Topic>) {
         let set = self.user.set();
         let mut all = self.notifier.topics.lock();
+
         for topic in std::mem::replace(&mut self.topics, topics) {
             let mailboxes = all.entry((set, topic)).or_default();
             mailboxes.remove(&self.number);

@@ -53,23 +53,46 @@ pub(crate) enum CreditProgress {
 pub(crate) enum OpenOutcome {
     /// The user may open the packet. Only a grab has this reply.
     #[bilrost(tag(1), message)]
-    Available { shares: u16, needs_passphrase: bool },
+    Available {
+        #[bilrost(1)]
+        shares: u16,
+        #[bilrost(2)]
+        needs_passphrase: bool,
+    },
     /// The user has this share. A grab does not look up the progress.
     #[bilrost(tag(2), message)]
-    Claimed { credit: Credit, progress: CreditProgress },
-    /// The user has no share. `holders` are all users with one, or none if the node has not applied
+    Claimed {
+        #[bilrost(1)]
+        credit: Credit,
+        #[bilrost(2)]
+        progress: CreditProgress,
+    },
+    /// The user has no share. `claimants` are all users with one, or none if the node has not applied
     /// all claims yet.
     #[bilrost(tag(3), message)]
-    SoldOut { holders: Vec<UserId> },
+    SoldOut {
+        #[bilrost(1)]
+        claimants: Vec<UserId>,
+    },
 }
-tercet_machine::tagged_enum!(OpenOutcome::SoldOut { holders });
+tercet_machine::tagged_enum!(OpenOutcome::SoldOut { claimants });
 
 /// Checks whether a share is left for a user. Refuses: as [`read::grab`].
 #[derive(bilrost::Message)]
 pub(crate) struct Grab {
+    #[bilrost(1)]
     pub(super) packet: PacketId,
+    #[bilrost(2)]
     pub(super) user: UserId,
+    #[bilrost(3)]
     pub(super) membership: Option<u64>,
+}
+
+impl Grab {
+    fn read_local(&self, shard: &PacketShard) -> Result<GrabResult, Failure> {
+        let Self { packet, user, membership } = *self;
+        shard.read_local(|state| read::grab(state.rows, packet, user, membership, state.now))
+    }
 }
 
 impl SetCall for Grab {
@@ -80,15 +103,15 @@ impl SetCall for Grab {
     /// A possibly stale local read is enough for "claimed" and "sold out", which never change, and
     /// for "available", which the open checks again.
     async fn run(self, red_packet: &RedPacket) -> Result<OpenOutcome, Failure> {
-        let (Self { packet, user, membership }, shard) = (self, &red_packet.shards.packets);
-        let read = || {
-            shard.read_local(|state| read::grab(state.rows, packet, user, membership, state.now))
-        };
-        let mut result = read()?;
+        let shard = &red_packet.shards.packets;
+
+        // Any refusal but "sold out" may only mean that this replica is behind.
+        let mut result = self.read_local(shard)?;
         if matches!(result, GrabResult::Refused(refusal) if refusal != Refusal::SoldOut) {
             shard.catch_up().await?;
-            result = read()?;
+            result = self.read_local(shard)?;
         }
+
         match result {
             GrabResult::Available { shares, needs_passphrase } => {
                 Ok(OpenOutcome::Available { shares, needs_passphrase })
@@ -96,7 +119,7 @@ impl SetCall for Grab {
             GrabResult::Claimed(credit) => {
                 Ok(OpenOutcome::Claimed { credit, progress: CreditProgress::Waiting })
             }
-            GrabResult::Refused(refusal) => refuse(shard, packet, refusal),
+            GrabResult::Refused(refusal) => refuse(shard, self.packet, refusal),
         }
     }
 }
@@ -104,6 +127,7 @@ impl SetCall for Grab {
 /// Claims a share, or returns the one that the user has. Refuses: as [`Command::OpenPacket`].
 #[derive(bilrost::Message)]
 pub(crate) struct Open {
+    #[bilrost(1)]
     pub(super) open: OpenPacket,
 }
 
@@ -113,19 +137,21 @@ impl SetCall for Open {
     const UNKNOWN_SET: failure::Refusal = PACKET_UNKNOWN;
 
     async fn run(self, red_packet: &RedPacket) -> Result<OpenOutcome, Failure> {
-        let (Self { open }, opener) = (self, &red_packet.packet_opener);
+        let Self { open } = self;
         let OpenPacket { packet, user, membership, .. } = open;
+        let opener = &red_packet.packet_opener;
+
+        // Only an open that may still get a share is worth a log entry.
         let grab = Grab { packet, user, membership };
         match grab.run(red_packet).await? {
             OpenOutcome::Available { .. } => {}
             OpenOutcome::Claimed { credit, .. } => {
-                return Ok(OpenOutcome::Claimed {
-                    credit,
-                    progress: opener.progress_of(&credit).await?,
-                });
+                let progress = opener.progress_of(&credit).await?;
+                return Ok(OpenOutcome::Claimed { credit, progress });
             }
             sold_out @ OpenOutcome::SoldOut { .. } => return Ok(sold_out),
         }
+
         let command = Command::OpenPacket(open);
         match opener.shard.propose(&command, COMMAND_TIMEOUT).await?.reply {
             Reply::Opened(credit) => {
@@ -137,16 +163,21 @@ impl SetCall for Open {
     }
 }
 
-/// The result for a refusal. That of a sold-out packet lets the user's home cache it.
+/// Turns a refusal into the result of the call. "Sold out" is a reply that lists the users with a
+/// share, so that the caller's home can cache it.
 fn refuse(shard: &PacketShard, packet: PacketId, refusal: Refusal) -> Result<OpenOutcome, Failure> {
     if refusal != Refusal::SoldOut {
         return Err(refusal.into());
     }
-    let view = shard.read_local(|state| read::packet(state.rows, packet))?;
-    let complete = view.filter(|view| view.shares.len() == usize::from(view.packet.terms.shares));
-    Ok(OpenOutcome::SoldOut {
-        holders: complete.map(|view| view.holders().collect()).unwrap_or_default(),
-    })
+
+    let claimants = match shard.read_local(|state| read::packet(state.rows, packet))? {
+        Some(view) if view.shares.len() == usize::from(view.packet.terms.shares) => {
+            view.claimants().collect()
+        }
+        // This replica has not applied all claims yet, and an incomplete list must not be cached.
+        _ => Vec::new(),
+    };
+    Ok(OpenOutcome::SoldOut { claimants })
 }
 
 /// Starts the credits of the claims of one set.
@@ -166,6 +197,7 @@ impl PacketOpener {
     async fn progress_of(&self, credit: &Credit) -> Result<CreditProgress, Failure> {
         let stored =
             self.shard.read_local(|state| read::credit(state.rows, credit.packet, credit.share))?;
+
         Ok(match stored.map(|(_, state)| state) {
             Some(CreditState::Credited | CreditState::CreditedFromQueue) => {
                 CreditProgress::LeftEscrow
@@ -175,7 +207,8 @@ impl PacketOpener {
         })
     }
 
-    /// Books a credit, or hands it to the queue. In a peak the reply waits for neither, unless the queue is down.
+    /// Books a credit, or sends it to the queue. In a peak the reply waits for neither, unless the
+    /// queue is down.
     async fn settle(&self, credit: &Credit) -> CreditProgress {
         let is_in_peak = self.load.is_in_peak();
         let skips_ledger = (is_in_peak && !self.queues.is_unanswered())
@@ -184,9 +217,11 @@ impl PacketOpener {
         if !skips_ledger && let Some(progress) = self.try_book(credit).await {
             return progress;
         }
+
         let enqueued = tercet_runtime::spawn(self.clone().enqueue(*credit).in_current_span());
         if !is_in_peak {
-            // Whoever sees "waiting" should find the credit in the queue. The task goes on afterwards.
+            // A caller who sees "waiting" should find the credit in the queue. The send continues
+            // after a timeout.
             let _ = timeout(QUEUE_CONFIRMATION_WAIT, enqueued).await;
         }
         CreditProgress::Waiting
@@ -210,7 +245,8 @@ impl PacketOpener {
             }
             Err(failure) => {
                 if matches!(failure, Failure::Refused(_)) {
-                    let (packet, share) = (credit.packet.bits(), credit.share);
+                    let packet = credit.packet.bits();
+                    let share = credit.share;
                     tracing::error!(packet, share, %failure, "the ledger refuses a credit");
                 }
                 None

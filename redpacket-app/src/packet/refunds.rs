@@ -25,21 +25,27 @@ impl PacketRefunds {
     /// Books and marks all pending refunds of a packet shard. A failed refund does not block the
     /// others; the first failure is returned, and the next call retries.
     pub(crate) async fn settle_all(&self, shard: &Arc<PacketShard>) -> Result<(), Failure> {
-        let (mut after, mut attempts, mut result) = (None, FuturesUnordered::new(), Ok(()));
+        let mut after = None;
+        let mut attempts = FuturesUnordered::new();
+        let mut result = Ok(());
+
         loop {
             let refunds =
                 shard.read_local(|state| sweep::pending_refunds(state.rows, after, SWEEP_BATCH))?;
             let Some(last) = refunds.last() else { break };
             after = Some(ListCursor { at: last.ended, packet: last.packet });
+
             for refund in refunds {
                 if attempts.len() >= MAX_REFUNDS_IN_FLIGHT {
                     result = result.and(attempts.next().await.unwrap_or(Ok(())));
                 }
                 attempts.push(async move { self.settle(shard, &refund).await });
             }
+
             // The refunds of a stalled shard fail without awaiting anything.
             yield_now().await;
         }
+
         while let Some(attempt) = attempts.next().await {
             result = result.and(attempt);
         }
@@ -50,6 +56,7 @@ impl PacketRefunds {
     /// [`Self::settle_all`] retries it.
     pub(crate) async fn settle(&self, shard: &PacketShard, refund: &Refund) -> Result<(), Failure> {
         self.ledger_writer.refund(refund, COMMAND_TIMEOUT).await?;
+
         let command = Command::MarkRefunded { packet: refund.packet };
         match shard.unless_stalled(shard.propose(&command, COMMAND_TIMEOUT)).await?.reply {
             // An unknown packet was marked by another attempt, and has been dropped since.

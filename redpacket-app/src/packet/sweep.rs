@@ -8,10 +8,13 @@
 //! ```
 //!
 //! The claim is the durable record that a credit is due; a message only triggers the booking. A
-//! claim is queued after `--resend-after-ms`. It is queued again when it has waited that much longer than
-//! the oldest message in the queue. Its own message is then gone, as after a purge, a recovery or a restore
-//! of either server. While the ledger is down the messages age with their claims, so few duplicates are
-//! added: one after ten times the delay. If the queue does not take a late claim, the sweep books it itself.
+//! claim is queued after `--resend-after-ms`. If the queue does not accept it, the sweep books the
+//! credit itself.
+//!
+//! A claim is queued again once it has waited `--resend-after-ms` longer than the oldest message in
+//! the queue. Its own message must then be gone, as after a purge, or a recovery or restore of either
+//! server. While the ledger is down, the messages age with their claims, so few duplicates are
+//! added: one after ten times that delay.
 
 use std::sync::Arc;
 
@@ -47,6 +50,7 @@ impl ClaimSweep {
     /// for the ledger, so each has its own loop.
     pub(crate) async fn run(self, mut stop: watch::Receiver<bool>) {
         let shard = self.shard.raft.id().0;
+
         let credits = async {
             let mut queued_up_to = None;
             loop {
@@ -56,6 +60,7 @@ impl ClaimSweep {
                 }
             }
         };
+
         let refunds = async {
             loop {
                 self.wait_for_next_sweep().await;
@@ -64,6 +69,7 @@ impl ClaimSweep {
                 }
             }
         };
+
         tokio::select! {
             () = credits => {}
             () = refunds => {}
@@ -81,24 +87,40 @@ impl ClaimSweep {
     /// Queues all late claims. `queued_up_to` is a cursor that is kept between calls: all claims up
     /// to it have been queued.
     async fn resend(&self, queued_up_to: &mut Option<UncreditedCursor>) -> Result<(), Failure> {
+        self.queue_unqueued(queued_up_to).await?;
+        self.requeue_lost().await
+    }
+
+    /// Queues the late claims that have never been queued.
+    async fn queue_unqueued(
+        &self,
+        queued_up_to: &mut Option<UncreditedCursor>,
+    ) -> Result<(), Failure> {
         loop {
             let after = *queued_up_to;
             let page = self.late_claims(self.resend_after_ms, |rows, until| {
                 sweep::unqueued(rows, after, until, SWEEP_BATCH)
             });
-            let (late, Some(page_end)) = page? else { break };
+            let (late, Some(page_end)) = page? else { return Ok(()) };
+
             if self.queues.is_unanswered() || self.enqueue(&late).await.is_err() {
                 self.book(&late).await?;
             }
             *queued_up_to = Some(page_end);
+
             // Yield explicitly: if the page had nothing to queue, nothing above has awaited IO.
             yield_now().await;
         }
-        // Resend claims that were queued long ago. Their messages may be gone: the queue may have
-        // lost its data.
-        let resend_again_ms = (self.queues.take_oldest_credit_ms())
-            .saturating_add(self.resend_after_ms)
-            .min(self.resend_after_ms.saturating_mul(RESEND_AGAIN_FACTOR));
+    }
+
+    /// Queues the claims again that were queued so long ago that the queue must have lost their messages.
+    async fn requeue_lost(&self) -> Result<(), Failure> {
+        // The age is `u64::MAX` if it is unknown.
+        let oldest_message_ms = self.queues.take_oldest_credit_ms();
+        let max_delay_ms = self.resend_after_ms.saturating_mul(RESEND_AGAIN_FACTOR);
+        let resend_again_ms =
+            oldest_message_ms.saturating_add(self.resend_after_ms).min(max_delay_ms);
+
         loop {
             let late = self.late_claims(resend_again_ms, |rows, until| {
                 sweep::uncredited(rows, until, SWEEP_BATCH)
@@ -106,6 +128,7 @@ impl ClaimSweep {
             if late.is_empty() {
                 return Ok(());
             }
+
             if let Err(failure) = self.enqueue(&late).await {
                 // A credit that fails stays late, so the next page waits for the next sweep.
                 return self.book(&late).await.and(Err(failure));
@@ -136,6 +159,7 @@ impl ClaimSweep {
     async fn enqueue(&self, credits: &[Credit]) -> Result<(), Failure> {
         let sent = self.queues.send_credits(credits).await;
         sent.map_err(|error| Failure::NotApplied(error.to_string()))?;
+
         let updates = credits.iter().map(|credit| self.credit_status.mark_queued(credit));
         join_all(updates).await.into_iter().collect()
     }

@@ -3,10 +3,8 @@
 
 use std::sync::Arc;
 
-use redpacket_packets::Share;
 use redpacket_packets::lists::{ListPage, PacketItem};
-use redpacket_packets::read::{self};
-use redpacket_packets::{ChatId, PacketId, UserId};
+use redpacket_packets::{ChatId, PacketId, Share, UserId, read};
 use tercet_machine::{LoadError, RowSource, TimestampMs};
 
 use crate::failure::Failure;
@@ -30,6 +28,12 @@ pub(crate) struct TimelineClaim {
     pub(crate) at: TimestampMs,
 }
 
+impl TimelineClaim {
+    fn new(share: &Share, at: TimestampMs) -> Self {
+        Self { user: share.user, name: share.name.clone(), at }
+    }
+}
+
 /// Reads a page of the timeline from this node's replicas, newest first. Without a chat, the page
 /// has the direct packets for the user.
 pub(crate) fn read_timeline(
@@ -42,11 +46,12 @@ pub(crate) fn read_timeline(
         Some(chat) => lists::of_chat(shards, chat, user, page)?,
         None => lists::direct_to(shards, user, page)?,
     };
+
     shards.packets.read_local(|state| {
         let mut items = Vec::with_capacity(page.items.len());
         for (cursor, item) in &page.items {
-            items
-                .push((*cursor, with_claims(state.rows, Some(user), cursor.packet, item.clone())?));
+            let item = with_claims(state.rows, Some(user), cursor.packet, item.clone())?;
+            items.push((*cursor, item));
         }
         Ok::<_, LoadError>(ListPage { items, next: page.next })
     })
@@ -60,24 +65,43 @@ pub(super) fn with_claims(
     item: PacketItem,
 ) -> Result<TimelineItem, LoadError> {
     let Some(progress) = item.progress else {
-        let receipt = viewer.map_or(Ok(None), |user| read::receipt(rows, packet, user))?;
-        let Some((user, receipt)) = viewer.zip(receipt) else {
-            return Ok(TimelineItem { item, claims: Vec::new(), luckiest: None });
-        };
-        let name = read::user(rows, user)?.map(|user| user.name).unwrap_or_default();
-        let claim = TimelineClaim { user, name, at: receipt.claim.claimed };
-        let luckiest = receipt.is_luckiest.then(|| claim.clone());
-        return Ok(TimelineItem { item, claims: vec![claim], luckiest });
+        return with_own_claim(rows, viewer, packet, item);
     };
-
     let shares = if progress.taken == 0 { Vec::new() } else { read::shares(rows, packet)? };
-    let claim =
-        |share: &Share, at| TimelineClaim { user: share.user, name: share.name.clone(), at };
-    let luckiest = progress.luckiest(&item.packet);
-    let luckiest = shares.iter().find(|share| Some(share.user) == luckiest);
-    let visible = shares
+
+    let luckiest_user = progress.luckiest(&item.packet);
+    let luckiest = shares
         .iter()
-        .filter(|share| [share.user, item.packet.terms.sender].map(Some).contains(&viewer));
-    let claims = visible.map(|share| claim(share, share.claimed)).collect();
-    Ok(TimelineItem { luckiest: luckiest.map(|share| claim(share, progress.ended)), item, claims })
+        .find(|share| Some(share.user) == luckiest_user)
+        .map(|share| TimelineClaim::new(share, progress.ended));
+
+    let is_sender = viewer == Some(item.packet.terms.sender);
+    let claims = shares
+        .iter()
+        .filter(|share| is_sender || viewer == Some(share.user))
+        .map(|share| TimelineClaim::new(share, share.claimed))
+        .collect();
+
+    Ok(TimelineItem { item, claims, luckiest })
+}
+
+/// As [`with_claims`], for the copy of a packet of another set. This set knows only the claims of its
+/// own users.
+fn with_own_claim(
+    rows: &dyn RowSource,
+    viewer: Option<UserId>,
+    packet: PacketId,
+    item: PacketItem,
+) -> Result<TimelineItem, LoadError> {
+    let mut timeline_item = TimelineItem { item, claims: Vec::new(), luckiest: None };
+    let Some(user) = viewer else { return Ok(timeline_item) };
+    let Some(receipt) = read::receipt(rows, packet, user)? else { return Ok(timeline_item) };
+
+    let name = read::user(rows, user)?.map(|user| user.name).unwrap_or_default();
+    let claim = TimelineClaim { user, name, at: receipt.claim.claimed };
+    if receipt.is_luckiest {
+        timeline_item.luckiest = Some(claim.clone());
+    }
+    timeline_item.claims = vec![claim];
+    Ok(timeline_item)
 }

@@ -27,6 +27,15 @@ pub(crate) enum ShownTimeline {
     Chat(ChatId),
 }
 
+/// A chat in the user's list of chats.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ListedChat {
+    pub(crate) id: ChatId,
+    pub(crate) chat: Chat,
+    /// The newest packet that the user may see.
+    pub(crate) newest: Option<ListedItem<PacketItem>>,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UserState {
     /// `None` if the user has no wallet.
@@ -37,8 +46,8 @@ pub(crate) struct UserState {
     pub(crate) sent: Vec<ListedItem<PacketItem>>,
     /// The newest direct packets for the user.
     pub(crate) direct: Vec<ListedItem<PacketItem>>,
-    /// The first page of the user's chats, each with its newest packet.
-    pub(crate) chats: Vec<(ChatId, Chat, Option<ListedItem<PacketItem>>)>,
+    /// The first page of the user's chats.
+    pub(crate) chats: Vec<ListedChat>,
     /// The newest page of the timeline that the phone shows.
     pub(crate) timeline: Option<ListPage<TimelineItem>>,
 }
@@ -51,11 +60,12 @@ pub(crate) fn read_state(
     shown: ShownTimeline,
 ) -> Result<UserState, Failure> {
     let page = PageRequest { after: None, limit: STATE_ITEMS };
+
     let mut chats = Vec::new();
     for (id, chat) in lists::chats(shards, user, None)? {
         let newest =
             lists::of_chat(shards, id, user, PageRequest { after: None, limit: 1 })?.items.pop();
-        chats.push((id, chat, newest));
+        chats.push(ListedChat { id, chat, newest });
     }
 
     let timeline = match shown {

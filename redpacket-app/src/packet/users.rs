@@ -37,6 +37,7 @@ pub(crate) async fn name_of(shards: &SetShards, user: UserId) -> Result<String, 
 /// Checks that a user exists. Refuses: `UserUnknown`.
 #[derive(bilrost::Message)]
 pub(crate) struct GetUser {
+    #[bilrost(1)]
     pub(crate) user: UserId,
 }
 

@@ -5,8 +5,8 @@
 //!  home: wait for the credit  <······· outbox of the ledger ·········┘
 //! ```
 //!
-//! The home knows the packet's chat from its copy of the packet. A tap that overtakes the copy is
-//! refused by the packet's set, and repeated once the home has asked for the chat.
+//! The home knows the packet's chat from its copy of the packet. A tap that arrives before the copy
+//! is refused by the packet's set. The home then asks that set for the chat, and retries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,6 @@ use redpacket_packets::{
     Share, UserId,
 };
 use tercet_machine::{LoadError, RowSource};
-use tercet_replica::View;
 
 use crate::failure::{self, Failure, unexpected};
 use crate::limits::{IMMEDIATE_CREDIT_TIMEOUT, MAX_STALENESS};
@@ -28,6 +27,7 @@ use crate::sets::{SetCall, SetShards};
 use crate::tenpay::ledger_writer::status_in_wallet;
 use crate::tenpay::settlement::CreditStatus;
 
+/// The result of a grab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Grabbed {
     /// The user may open the packet.
@@ -40,6 +40,7 @@ pub(crate) enum Grabbed {
     Claimed(Credit),
 }
 
+/// A user's tap on a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tap {
     pub(crate) packet: PacketId,
@@ -56,8 +57,24 @@ pub(crate) struct OpenedShare {
 /// A packet, as one user sees it.
 pub(crate) struct PacketDetails {
     pub(crate) view: PacketView,
-    /// The status of the user's own share. Only a user's own set knows what a wallet has taken.
+    /// The status of the user's own share. Only the user's home knows what has reached the wallet.
     pub(crate) own_status: Option<CreditStatus>,
+}
+
+/// What a user's home knows about the user's access to a packet.
+struct Membership {
+    chat: PacketChat,
+    /// The number of the user's membership in that chat, or `None` if the user is not a member.
+    number: Option<u64>,
+}
+
+/// The chat of a packet, according to a set's copy of the packet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PacketChat {
+    /// The set has no copy of the packet.
+    Unknown,
+    /// The chat, or `None` for a direct packet.
+    Known(Option<ChatId>),
 }
 
 impl RedPacket {
@@ -66,12 +83,13 @@ impl RedPacket {
         if let Some(credit) = self.cached_credit(packet, user)? {
             return Ok(Grabbed::Claimed(credit));
         }
+
         match self.visit(packet, user, |membership| Grab { packet, user, membership }).await? {
             OpenOutcome::Available { shares, needs_passphrase } => {
                 Ok(Grabbed::Available { shares, needs_passphrase })
             }
             OpenOutcome::Claimed { credit, .. } => Ok(Grabbed::Claimed(credit)),
-            OpenOutcome::SoldOut { holders } => Err(self.sold_out(packet, holders)),
+            OpenOutcome::SoldOut { claimants } => Err(self.sold_out(packet, claimants)),
         }
     }
 
@@ -87,16 +105,20 @@ impl RedPacket {
         {
             return Ok(OpenedShare { credit, status: CreditStatus::Arrived });
         }
+
         let name = name_of(&self.shards, user).await?;
-        let open = |membership| Open {
-            open: OpenPacket { packet, user, membership, passphrase, name: name.clone() },
-        };
-        match self.visit(packet, user, open).await? {
+        let outcome = self
+            .visit(packet, user, |membership| Open {
+                open: OpenPacket { packet, user, membership, passphrase, name: name.clone() },
+            })
+            .await?;
+
+        match outcome {
             OpenOutcome::Claimed { credit, progress } => {
                 self.results.lock().insert_claim(&credit);
                 Ok(OpenedShare { credit, status: self.status_at_home(&credit, progress).await })
             }
-            OpenOutcome::SoldOut { holders } => Err(self.sold_out(packet, holders)),
+            OpenOutcome::SoldOut { claimants } => Err(self.sold_out(packet, claimants)),
             other @ OpenOutcome::Available { .. } => Err(unexpected(&other)),
         }
     }
@@ -111,44 +133,55 @@ impl RedPacket {
         let view = match self.cached_details(packet, user).await? {
             Some(view) => view,
             None => {
-                let get = |membership| GetPacket { packet, user, membership, may_have_share };
-                let view = self.visit(packet, user, get).await?;
+                let view = self
+                    .visit(packet, user, |membership| GetPacket {
+                        packet,
+                        user,
+                        membership,
+                        may_have_share,
+                    })
+                    .await?;
                 if packet.set() != self.shards.id && is_final(&view) {
                     self.ended_packets.lock().put(packet, Arc::new(view.clone()));
                 }
                 view
             }
         };
-        // The packet learns later than the wallet that a credit has arrived.
-        let own = (1..).zip(&view.shares).find(|(_, share)| share.user == user);
-        let own_status =
-            own.map(|(number, _)| status_in_wallet(&self.shards, packet, number)).transpose()?;
+
+        // The wallet knows that a credit has arrived before the packet does.
+        let own_share = (1..).zip(&view.shares).find(|(_, share)| share.user == user);
+        let own_status = match own_share {
+            Some((number, _)) => Some(status_in_wallet(&self.shards, packet, number)?),
+            None => None,
+        };
         Ok(PacketDetails { view, own_status })
     }
 
-    /// The details of an ended packet of another set, if this node has them and the user may see them.
-    /// Once the packet is dropped, so is its copy in this set.
+    /// The cached details of an ended packet of another set, if the user may see them. They are not
+    /// used once the packet is dropped, because its copy in this set is then dropped too.
     async fn cached_details(
         &self,
         packet: PacketId,
         user: UserId,
     ) -> Result<Option<PacketView>, Failure> {
         let Some(view) = self.ended_packets.lock().get(&packet).cloned() else { return Ok(None) };
-        let (chat, membership) = self.membership_for(packet, user).await?;
-        let is_visible = chat.is_some() && may_see(&view, user, membership);
-        Ok(is_visible.then(|| PacketView::clone(&view)))
+
+        let membership = self.membership_for(packet, user).await?;
+        if membership.chat == PacketChat::Unknown || !may_see(&view, user, membership.number) {
+            return Ok(None);
+        }
+        Ok(Some(PacketView::clone(&view)))
     }
 
-    /// The chat of a packet, or `None` if this set does not know the packet, and the user's membership.
-    async fn membership_for(
-        &self,
-        packet: PacketId,
-        user: UserId,
-    ) -> Result<(Option<Option<ChatId>>, Option<u64>), Failure> {
+    /// Reads the packet's chat, and the user's membership in it, from this set's rows.
+    async fn membership_for(&self, packet: PacketId, user: UserId) -> Result<Membership, Failure> {
         let read = self.shards.packets.read_bounded_stale(MAX_STALENESS, |state| {
-            let stored = read::packet_in(state.rows, self.shards.id, packet)?;
-            let chat = stored.map(|stored| stored.terms.kind.chat());
-            Ok::<_, LoadError>((chat, membership_in(state.rows, chat.flatten(), user)?))
+            let Some(stored) = read::packet_in(state.rows, self.shards.id, packet)? else {
+                return Ok(Membership { chat: PacketChat::Unknown, number: None });
+            };
+            let chat = stored.terms.kind.chat();
+            let number = membership_in(state.rows, chat, user)?;
+            Ok::<_, LoadError>(Membership { chat: PacketChat::Known(chat), number })
         });
         read.await
     }
@@ -162,9 +195,10 @@ impl RedPacket {
         }
     }
 
-    fn sold_out(&self, packet: PacketId, holders: Vec<UserId>) -> Failure {
-        if !holders.is_empty() {
-            self.results.lock().insert_ended(packet, Refusal::SoldOut, holders);
+    /// The refusal `SoldOut`. It is cached if the list of users with a share is known.
+    fn sold_out(&self, packet: PacketId, claimants: Vec<UserId>) -> Failure {
+        if !claimants.is_empty() {
+            self.results.lock().insert_ended(packet, Refusal::SoldOut, claimants);
         }
         Refusal::SoldOut.into()
     }
@@ -175,6 +209,7 @@ impl RedPacket {
         if progress == CreditProgress::InWallet {
             return CreditStatus::Arrived;
         }
+
         let is_booked = progress == CreditProgress::LeftEscrow;
         let can_wait = !self.load.is_in_peak() && !self.tenpay.ledger_writer.is_slow();
         let max_wait =
@@ -184,41 +219,45 @@ impl RedPacket {
         if status != CreditStatus::Waiting {
             return status;
         }
-        // No money depends on the index, so the reply need not wait for it. An entry costs the ledger as
-        // much as the credit, which a peak has put off.
+
+        // No money depends on the index, so the reply need not wait for it. A peak skips it, because an
+        // index entry costs the ledger as much as the credit that was deferred.
         if !self.load.is_in_peak() {
-            let (pending, credit) = (self.tenpay.pending.clone(), *credit);
+            let pending = self.tenpay.pending.clone();
+            let credit = *credit;
             tercet_runtime::spawn(async move { pending.add_to_index(&credit).await });
         }
         CreditStatus::Waiting
     }
 
-    /// Calls the packet's set with the user's membership in the packet's chat.
+    /// Calls the packet's set with the user's membership in the packet's chat. If that set refuses
+    /// the user and the membership was out of date, the call is made once more.
     async fn visit<C: SetCall>(
         &self,
         packet: PacketId,
         user: UserId,
         call: impl Fn(Option<u64>) -> C,
     ) -> Result<C::Reply, Failure> {
-        let (shard, sets) = (&self.shards.packets, &self.shards.sets);
-        let (chat, membership) = self.membership_for(packet, user).await?;
-        match sets.call(packet.set(), call(membership)).await {
-            Err(failure) if failure == Refusal::NotRecipient.into() => {
-                let chat = match chat {
-                    Some(chat) => chat,
-                    None => sets.call(packet.set(), GetChatOfPacket { packet }).await?.chat,
-                };
-                // The user may have joined just now.
-                let current =
-                    shard.read_linearizable(|state| membership_in(state.rows, chat, user)).await?;
-                if current == membership {
-                    Err(failure)
-                } else {
-                    sets.call(packet.set(), call(current)).await
-                }
-            }
-            result => result,
+        let SetShards { packets, sets, .. } = &*self.shards;
+        let known = self.membership_for(packet, user).await?;
+
+        let refusal = match sets.call(packet.set(), call(known.number)).await {
+            Err(failure) if failure == Refusal::NotRecipient.into() => failure,
+            result => return result,
+        };
+
+        // The copy of the packet may not have arrived yet, or the user may have joined just now.
+        let chat = match known.chat {
+            PacketChat::Known(chat) => chat,
+            PacketChat::Unknown => sets.call(packet.set(), GetChatOfPacket { packet }).await?.chat,
+        };
+        let current =
+            packets.read_linearizable(|state| membership_in(state.rows, chat, user)).await?;
+        if current == known.number {
+            return Err(refusal);
         }
+
+        sets.call(packet.set(), call(current)).await
     }
 }
 
@@ -227,7 +266,10 @@ fn membership_in(
     chat: Option<ChatId>,
     user: UserId,
 ) -> Result<Option<u64>, LoadError> {
-    chat.map_or(Ok(None), |chat| read::membership(rows, chat, user))
+    match chat {
+        Some(chat) => read::membership(rows, chat, user),
+        None => Ok(None),
+    }
 }
 
 fn may_see(view: &PacketView, user: UserId, membership: Option<u64>) -> bool {
@@ -235,7 +277,7 @@ fn may_see(view: &PacketView, user: UserId, membership: Option<u64>) -> bool {
     view.packet.was_sent_to(membership)
         || terms.sender == user
         || terms.kind.is_recipient(user, false)
-        || view.holders().any(|holder| holder == user)
+        || view.claimants().any(|claimant| claimant == user)
 }
 
 /// Whether nothing about a packet can change any more.
@@ -247,10 +289,23 @@ fn is_final(view: &PacketView) -> bool {
 /// A packet with its claimed shares. Refuses: `PacketUnknown`, `NotRecipient`.
 #[derive(bilrost::Message)]
 pub(crate) struct GetPacket {
+    #[bilrost(1)]
     packet: PacketId,
+    #[bilrost(2)]
     user: UserId,
+    #[bilrost(3)]
     membership: Option<u64>,
+    #[bilrost(4)]
     may_have_share: bool,
+}
+
+impl GetPacket {
+    /// Whether a possibly stale view will do. A user who has just opened the packet must see the share.
+    fn is_recent_enough(&self, view: &PacketView) -> bool {
+        !self.may_have_share
+            || view.progress.phase != PacketPhase::Live
+            || view.claimants().any(|claimant| claimant == self.user)
+    }
 }
 
 impl SetCall for GetPacket {
@@ -259,33 +314,37 @@ impl SetCall for GetPacket {
     const UNKNOWN_SET: failure::Refusal = PACKET_UNKNOWN;
 
     async fn run(self, shards: &SetShards) -> Result<PacketView, Failure> {
-        let Self { packet, user, membership, may_have_share } = self;
+        let Self { packet, user, membership, .. } = self;
         let shard = &shards.packets;
-        let read = |state: &View<'_, _>| read::packet(state.rows, packet);
-        // A user who has just opened the packet must see the share.
-        let is_enough = |view: &PacketView| {
-            !may_have_share
-                || view.progress.phase != PacketPhase::Live
-                || view.holders().any(|holder| holder == user)
+
+        let stale =
+            shard.read_bounded_stale(MAX_STALENESS, |state| read::packet(state.rows, packet));
+        let view = match stale.await? {
+            Some(view) if self.is_recent_enough(&view) => view,
+            _ => {
+                let current = shard.read_linearizable(|state| read::packet(state.rows, packet));
+                current.await?.ok_or(Refusal::PacketUnknown)?
+            }
         };
-        let view = match shard.read_bounded_stale(MAX_STALENESS, read).await?.filter(is_enough) {
-            None => shard.read_linearizable(read).await?,
-            recent => recent,
-        };
-        let view = view.ok_or(Refusal::PacketUnknown)?;
-        if may_see(&view, user, membership) { Ok(view) } else { Err(Refusal::NotRecipient.into()) }
+
+        if !may_see(&view, user, membership) {
+            return Err(Refusal::NotRecipient.into());
+        }
+        Ok(view)
     }
 }
 
 /// The chat of a packet. Refuses: `PacketUnknown`.
 #[derive(bilrost::Message)]
 pub(crate) struct GetChatOfPacket {
+    #[bilrost(1)]
     packet: PacketId,
 }
 
 #[derive(bilrost::Message)]
 pub(crate) struct ChatOfPacket {
     /// `None` for a direct packet.
+    #[bilrost(1)]
     chat: Option<ChatId>,
 }
 
@@ -298,6 +357,7 @@ impl SetCall for GetChatOfPacket {
         let read = shards
             .packets
             .read_linearizable(|state| read::packet_in(state.rows, shards.id, self.packet));
-        Ok(ChatOfPacket { chat: read.await?.ok_or(Refusal::PacketUnknown)?.terms.kind.chat() })
+        let packet = read.await?.ok_or(Refusal::PacketUnknown)?;
+        Ok(ChatOfPacket { chat: packet.terms.kind.chat() })
     }
 }

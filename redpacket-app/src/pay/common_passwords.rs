@@ -10,34 +10,45 @@ const FREQUENT: [[u8; 6]; 24] = [
     *b"102030", *b"112358", *b"520131", *b"521131", *b"131452", *b"584520", *b"201314", *b"100200",
 ];
 
-/// Whether a password of six digits is easy to guess: it has at most two different digits, is a
-/// repetition, a sequence or a date, or is in [`FREQUENT`].
+/// Whether a password is easy to guess. It must consist of six ASCII digits.
+///
+/// It is easy if it has at most two different digits, is a repetition, a sequence or a date, or is
+/// in [`FREQUENT`].
 pub(super) fn is_common(password: [u8; 6]) -> bool {
-    let digits = password.map(|digit| digit.saturating_sub(b'0'));
+    let digits = password.map(|digit| digit - b'0');
     let [a, b, c, d, e, f] = digits;
+
     let mut distinct = digits.to_vec();
     distinct.sort_unstable();
     distinct.dedup();
-    // A step of 1 counts up. A step of 9 counts down, because the digits wrap around.
-    let is_sequence = |step: u8| digits.windows(2).all(|pair| (pair[0] + step) % 10 == pair[1]);
+
     // The patterns 123123, 123321 and 112233.
     let is_repeated = [a, b, c] == [d, e, f] || [a, b, c] == [f, e, d] || [a, c, e] == [b, d, f];
+
     distinct.len() <= 2
-        || is_sequence(1)
-        || is_sequence(9)
+        || is_sequence(digits, 1)
+        || is_sequence(digits, 9)
         || is_repeated
         || is_date([a * 10 + b, c * 10 + d, e * 10 + f])
         || FREQUENT.contains(&password)
 }
 
+/// Whether each digit is the previous one plus `step`. A step of 9 counts down, because the digits
+/// wrap around.
+fn is_sequence(digits: [u8; 6], step: u8) -> bool {
+    digits.windows(2).all(|pair| (pair[0] + step) % 10 == pair[1])
+}
+
 /// Whether three pairs of digits are a date in the form YYMMDD, DDMMYY, MMDDYY or YYYYMM.
 fn is_date([first, second, third]: [u8; 3]) -> bool {
-    let is_month_and_day =
-        |month: u8, day: u8| (1..=12).contains(&month) && (1..=31).contains(&day);
     is_month_and_day(second, third)
         || is_month_and_day(second, first)
         || is_month_and_day(first, second)
         || (matches!(first, 19 | 20) && is_month_and_day(third, 1))
+}
+
+fn is_month_and_day(month: u8, day: u8) -> bool {
+    (1..=12).contains(&month) && (1..=31).contains(&day)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The one way in for all payments of users: packets, orders, top-ups and withdrawals.
+//! The single entry point for all payments of users: packets, orders, top-ups and withdrawals.
 //!
 //! Invariant: a payment that was booked is never reported as refused. A password, a limit or a
 //! permission can change between a payment and its repeat, so the id is looked up before them.
@@ -10,7 +10,7 @@ use crate::pay::Pay;
 
 /// A payment with its payer, its id and its terms.
 pub(crate) trait Payment {
-    /// What the ledger has of an earlier attempt.
+    /// The ledger's record of an earlier attempt.
     type Booking;
     type Receipt;
 

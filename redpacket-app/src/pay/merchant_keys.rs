@@ -90,6 +90,7 @@ impl MerchantKeys {
         if !renew {
             return Ok(current);
         }
+
         let renewed = KeyGeneration(current.0.saturating_add(1));
         let set = SetPasswordHash {
             account: merchant,
@@ -97,6 +98,7 @@ impl MerchantKeys {
             hash: Bytes::copy_from_slice(&renewed.0.to_be_bytes()),
         };
         let operation = Operation::SetPasswordHash(set);
+
         match self.ledger_writer.execute(operation, COMMAND_TIMEOUT).await {
             Ok(Effect::Updated) => Ok(renewed),
             Ok(other) => Err(unexpected(&other)),
@@ -131,26 +133,28 @@ impl MerchantKeys {
         STANDARD.encode(HmacKey::new(key).sign(&[id.as_bytes(), b".", body.as_bytes()]))
     }
 
-    /// Whether `key` authorizes calls for `merchant`. Refuses: `BadToken`. Errors: `NotApplied`.
+    /// Checks that `key` authorizes calls for `merchant`. Refuses: `BadToken`. Errors: `NotApplied`.
     pub(crate) async fn check(
         &self,
         key: Option<&str>,
         merchant: AccountId,
     ) -> Result<(), Failure> {
-        let invalid = || Failure::from(RequestError::BadToken);
         let (owner, generation) = authenticate(&self.call_key, key)?;
         if owner != merchant {
-            return Err(invalid());
+            return Err(RequestError::BadToken.into());
         }
+
         // If the key has a later generation than the local rows, this node has not applied the
         // renewal yet, so read the generation linearizably.
-        let current = match self.local_generation(merchant)? {
-            local if local < generation => {
-                KeyGeneration::of(self.read_generation_row(merchant).await?.as_ref())
-            }
-            local => local,
-        };
-        if generation == current { Ok(()) } else { Err(invalid()) }
+        let mut current = self.local_generation(merchant)?;
+        if current < generation {
+            current = KeyGeneration::of(self.read_generation_row(merchant).await?.as_ref());
+        }
+
+        if generation != current {
+            return Err(RequestError::BadToken.into());
+        }
+        Ok(())
     }
 }
 
@@ -168,7 +172,8 @@ fn call_key(
     merchant: AccountId,
     KeyGeneration(generation): KeyGeneration,
 ) -> String {
-    let (merchant, generation) = (merchant.0.to_be_bytes(), generation.to_be_bytes());
+    let merchant = merchant.0.to_be_bytes();
+    let generation = generation.to_be_bytes();
     let signature = signing_key.sign(&[&merchant, &generation]);
     URL_SAFE_NO_PAD.encode([&merchant[..], &generation, &signature].concat())
 }
@@ -178,9 +183,12 @@ fn decode_key(signing_key: &HmacKey, key: &str) -> Option<(AccountId, KeyGenerat
     let bytes = URL_SAFE_NO_PAD.decode(key).ok()?;
     let (merchant, rest) = bytes.split_first_chunk::<16>()?;
     let (generation, signature) = rest.split_first_chunk::<4>()?;
-    signing_key.verifies(&[&merchant[..], &generation[..]], signature).then(|| {
-        (AccountId(u128::from_be_bytes(*merchant)), KeyGeneration(u32::from_be_bytes(*generation)))
-    })
+    if !signing_key.verifies(&[&merchant[..], &generation[..]], signature) {
+        return None;
+    }
+
+    let merchant = AccountId(u128::from_be_bytes(*merchant));
+    Some((merchant, KeyGeneration(u32::from_be_bytes(*generation))))
 }
 
 #[cfg(test)]

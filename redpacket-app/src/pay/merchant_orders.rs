@@ -24,23 +24,25 @@ use redpacket_packets::SetId;
 use tercet_machine::{LoadError, RowSource, ShardId, TimestampMs};
 use tokio::time::Instant;
 
-use crate::failure;
-use crate::failure::{Failure, after_commit, unexpected};
+use crate::failure::{self, Failure, after_commit, unexpected};
 use crate::ids::derive_id;
 use crate::limits::{MAX_PAYMENT_ATTEMPTS, SETTLEMENT_TIMEOUT};
 use crate::pay::risk::{PaymentAttempt, RiskCheck};
 use crate::sets::{SetCall, SetShards};
 use crate::tenpay::accounts::Accounts;
 use crate::tenpay::pending_credits::PendingCredits;
-use crate::tenpay::settlement::await_transfer;
-use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
+use crate::tenpay::settlement::{SettlementState, await_transfer, wait_for_settlement};
 
 /// An order together with the time at which it was read, which decides whether it has expired.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct OrderView {
+    #[bilrost(1)]
     pub(crate) id: OrderId,
+    #[bilrost(2)]
     pub(crate) order: Order,
+    #[bilrost(3)]
     pub(crate) merchant: Merchant,
+    #[bilrost(4)]
     pub(crate) now: TimestampMs,
 }
 
@@ -93,6 +95,7 @@ fn next_attempt(
             (Some(true), _) => last_returned = Some(id),
         }
     }
+
     Ok(NextAttempt::Repeat(last_returned.unwrap_or_else(|| payment_id(order, payer, 0))))
 }
 
@@ -128,6 +131,7 @@ pub(super) fn booked_attempt(
 /// Reads an order in its merchant's set. Refuses: `OrderUnknown`.
 #[derive(bilrost::Message)]
 pub(crate) struct GetOrder {
+    #[bilrost(1)]
     order: OrderId,
 }
 
@@ -156,8 +160,11 @@ pub(crate) struct MerchantOrders {
 impl MerchantOrders {
     /// Opens a merchant's account. Refuses: as the ledger's `OpenAccount`.
     pub(crate) async fn open_merchant(&self, merchant: AccountId) -> Result<(), Failure> {
-        let (kind, currency) = (CustomerKind::Merchant, Currency::CNY);
-        let open = OpenAccount { account: merchant, kind, currency };
+        let open = OpenAccount {
+            account: merchant,
+            kind: CustomerKind::Merchant,
+            currency: Currency::CNY,
+        };
         self.accounts
             .ledger_writer
             .execute_expecting(Operation::OpenAccount(open), Effect::Opened)
@@ -172,7 +179,7 @@ impl MerchantOrders {
 
     /// Places an order unless it exists. Refuses: as the ledger's `PlaceOrder`.
     pub(crate) async fn place(&self, place: PlaceOrder) -> Result<OrderView, Failure> {
-        let (merchant, order) = (place.merchant, place.order);
+        let PlaceOrder { merchant, order, .. } = place;
         self.accounts
             .ledger_writer
             .execute_expecting(Operation::PlaceOrder(place), Effect::Opened)
@@ -191,11 +198,11 @@ impl MerchantOrders {
             .read_linearizable_with_time(|state| order_view(state.rows, state.now, order))
             .await?;
         let view = read.ok_or(Refusal::OrderUnknown)?;
-        if view.order.merchant == merchant {
-            Ok(view)
-        } else {
-            Err(Refusal::MerchantDiffers.into())
+
+        if view.order.merchant != merchant {
+            return Err(Refusal::MerchantDiffers.into());
         }
+        Ok(view)
     }
 
     /// Orders of `merchant`, newest first, after the order `after`. Refuses: as [`Self::get`] for
@@ -210,12 +217,17 @@ impl MerchantOrders {
             Some(order) => Some((self.get(merchant, order).await?.order.placed, order)),
             None => None,
         };
+
         let read = self.shards.ledger.read_linearizable_with_time(|state| {
             let orders = LedgerView::over(state.rows).orders_of(merchant, after, limit)?;
             let merchant = LedgerView::over(state.rows).merchant(merchant)?;
-            let view =
-                |(id, order)| OrderView { id, order, merchant: merchant.clone(), now: state.now };
-            Ok::<_, LoadError>(orders.into_iter().map(view).collect())
+            let views = orders.into_iter().map(|(id, order)| OrderView {
+                id,
+                order,
+                merchant: merchant.clone(),
+                now: state.now,
+            });
+            Ok::<_, LoadError>(views.collect())
         });
         read.await
     }
@@ -223,6 +235,7 @@ impl MerchantOrders {
     /// Reads an order of any set. Refuses: `OrderUnknown`.
     pub(crate) async fn find(&self, order: OrderId) -> Result<OrderView, Failure> {
         match self.shards.sets.call(SetId::of(order.0), GetOrder { order }).await {
+            // A read has no effect, even if its reply was lost.
             Err(Failure::Unknown(reason)) => Err(Failure::NotApplied(reason)),
             found => found,
         }
@@ -257,31 +270,42 @@ impl MerchantOrders {
         let Order { merchant, money, .. } = view.order;
         let to_shard = SetId::of(merchant.0).ledger_shard();
         let is_open = view.state() == OrderState::Open;
+
         let read = self.shards.ledger.read_linearizable(|state| {
             next_attempt(order, is_open, payer, |id| was_returned(state.rows, order, id))
         });
         let id = match read.await? {
             NextAttempt::Repeat(id) => id,
             NextAttempt::New(id) => {
-                match view.state() {
-                    OrderState::Open => {}
-                    OrderState::Paid(_) => return Err(Refusal::OrderPaid.into()),
-                    OrderState::Closed(_) => return Err(Refusal::OrderClosed.into()),
-                }
-                let fen = money.amount.0;
-                self.risk
-                    .check(PaymentAttempt { payer, merchant: Some(merchant), order, fen })
-                    .await?;
+                self.check_new_attempt(&view, payer).await?;
                 id
             }
         };
-        let pay = PayOrder { id, order, payer, merchant, to_shard, money };
-        let spender = (payer, money.amount.0);
-        let reply = self.pending.spend(&self.accounts, spender, Operation::PayOrder(pay)).await?;
+
+        let pay = Operation::PayOrder(PayOrder { id, order, payer, merchant, to_shard, money });
+        let reply = self.pending.spend(&self.accounts, payer, money.amount.0, pay).await?;
+
         match reply.single()? {
             Effect::Booked(_) | Effect::Sent(_) => self.wait_for_merchant(order, id).await,
             other => Err(unexpected(&other)),
         }
+    }
+
+    /// The checks that a repeated payment must skip. Refuses: `OrderPaid`, `OrderClosed`, `TooRisky`.
+    async fn check_new_attempt(&self, view: &OrderView, payer: AccountId) -> Result<(), Failure> {
+        match view.state() {
+            OrderState::Open => {}
+            OrderState::Paid(_) => return Err(Refusal::OrderPaid.into()),
+            OrderState::Closed(_) => return Err(Refusal::OrderClosed.into()),
+        }
+
+        let attempt = PaymentAttempt {
+            payer,
+            merchant: Some(view.order.merchant),
+            order: view.id,
+            fen: view.order.money.amount.0,
+        };
+        self.risk.check(attempt).await
     }
 
     /// Waits until a payment to another shard has been accepted there or has come back to the
@@ -301,10 +325,12 @@ impl MerchantOrders {
         if !arrival.is_returned {
             return Ok(arrival.state);
         }
+
         let shard = &self.shards.ledger;
-        let check =
-            || shard.read_local(|state| return_reason(state.rows, target.ledger_shard(), id));
-        match wait_for_settlement(shard, deadline, check).await.map_err(after_commit)? {
+        let reason = wait_for_settlement(shard, deadline, || {
+            shard.read_local(|state| return_reason(state.rows, target.ledger_shard(), id))
+        });
+        match reason.await.map_err(after_commit)? {
             Some(reason) => Err(reason.into()),
             None => Ok(SettlementState::InTransit),
         }
@@ -332,6 +358,7 @@ fn return_reason(
     let Some(number) = stored.and_then(|stored| stored.effect.journal_number()) else {
         return Ok(None);
     };
+
     // The journal entry of a reversal stores the error number in its code.
     let code = view.journal_entry(number)?.map_or(0, |entry| entry.code);
     Ok(Some(Refusal::from_number(code).unwrap_or(Refusal::OrderClosed)))

@@ -10,15 +10,16 @@ use crate::failure::RequestError;
 
 /// Refuses: `MerchantNameInvalid`.
 pub(crate) fn check_name(name: &str) -> Result<(), RequestError> {
-    // Characters without width, and those that reverse the text around them.
-    let is_hidden = |char: char| {
-        char.is_control()
-            || matches!(char, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
-    };
-    let is_valid = name.len() <= MAX_MERCHANT_NAME_BYTES
-        && !name.trim().is_empty()
-        && !name.contains(is_hidden);
-    if is_valid { Ok(()) } else { Err(RequestError::MerchantNameInvalid) }
+    if name.len() > MAX_MERCHANT_NAME_BYTES || name.trim().is_empty() || name.contains(is_hidden) {
+        return Err(RequestError::MerchantNameInvalid);
+    }
+    Ok(())
+}
+
+/// Whether a character has no width, or reverses the text around it.
+fn is_hidden(char: char) -> bool {
+    char.is_control()
+        || matches!(char, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
 }
 
 /// Accepts only URLs whose host every browser reads alike. Refuses: `ReturnUrlInvalid`.
@@ -26,9 +27,13 @@ pub(crate) fn check_return_url(url: &str) -> Result<(), RequestError> {
     let uri: Uri = url.parse().unwrap_or_default();
     let host = uri.host().unwrap_or_default();
     let port = uri.port_u16().map_or_else(String::new, |port| format!(":{port}"));
-    let after_port = |scheme| url.strip_prefix(&format!("{scheme}://{host}{port}"));
-    let is_local = ["localhost", "127.0.0.1"].contains(&host);
-    let path = after_port("https").or_else(|| after_port("http").filter(|_| is_local));
+
+    // The URL must begin with exactly the host and port that were parsed, so it has no user.
+    let mut path = url.strip_prefix(&format!("https://{host}{port}"));
+    if path.is_none() && ["localhost", "127.0.0.1"].contains(&host) {
+        path = url.strip_prefix(&format!("http://{host}{port}"));
+    }
+
     let is_valid = url.len() <= MAX_RETURN_URL_BYTES
         && url.bytes().all(|byte| byte.is_ascii_graphic() && !b"#\\".contains(&byte))
         && !host.is_empty()

@@ -3,7 +3,7 @@
 //!
 //! Once the merchant's shard has booked a refund, its outbox delivers the refund to the payer's
 //! shard, with retries. If the payer's account cannot be credited, the money waits in the suspense
-//! account, which holds undeliverable money until an operator resolves it.
+//! account until an operator resolves it.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use redpacket_ledger::{
     OrderPayment, OrderState, RefundOrder, Refusal, TransferId,
 };
 use redpacket_packets::SetId;
-use tercet_machine::TimestampMs;
+use tercet_machine::{LoadError, TimestampMs};
 
 use crate::failure::{Failure, RequestError, after_commit, unexpected};
 use crate::ids::derive_id;
@@ -32,6 +32,15 @@ pub(crate) struct RefundView {
     pub(crate) at: TimestampMs,
 }
 
+/// A refund in the list of an order's refunds.
+pub(crate) struct ListedRefund {
+    /// The journal entry that has booked it, which is the cursor of the list.
+    pub(crate) entry: JournalNumber,
+    /// The merchant's own number for it.
+    pub(crate) number: String,
+    pub(crate) view: RefundView,
+}
+
 fn refund_id(order: OrderId, number: &str) -> TransferId {
     TransferId(derive_id(&[b"refund", &order.0.to_be_bytes(), number.as_bytes()]))
 }
@@ -46,9 +55,11 @@ impl MerchantOrders {
         &self,
         merchant: AccountId,
         order: OrderId,
-        (number, money): (&str, Money),
+        number: &str,
+        money: Money,
     ) -> Result<RefundView, Failure> {
         let payment = self.read_payment(merchant, order).await?;
+
         let refund = RefundOrder {
             id: refund_id(order, number),
             order,
@@ -63,7 +74,8 @@ impl MerchantOrders {
         if effect.journal_number().is_none() {
             return Err(unexpected(&effect));
         }
-        let view = self.refund_view((order, payment), number, SETTLEMENT_TIMEOUT).await;
+
+        let view = self.refund_view(order, payment, number, SETTLEMENT_TIMEOUT).await;
         view.map_err(after_commit)
     }
 
@@ -76,28 +88,29 @@ impl MerchantOrders {
         number: &str,
     ) -> Result<RefundView, Failure> {
         let payment = self.read_payment(merchant, order).await?;
-        self.refund_view((order, payment), number, Duration::ZERO).await
+        self.refund_view(order, payment, number, Duration::ZERO).await
     }
 
-    /// Up to `limit` refunds of an order after the journal entry `after`, oldest first. Each has its journal
-    /// entry and the merchant's number. Refuses: `OrderUnknown`, `MerchantDiffers`.
+    /// Up to `limit` refunds of an order after the journal entry `after`, oldest first. Refuses:
+    /// `OrderUnknown`, `MerchantDiffers`.
     pub(crate) async fn list_refunds(
         &self,
         merchant: AccountId,
         order: OrderId,
         after: JournalNumber,
         limit: usize,
-    ) -> Result<Vec<(JournalNumber, String, RefundView)>, Failure> {
+    ) -> Result<Vec<ListedRefund>, Failure> {
         let OrderState::Paid(payment) = self.get(merchant, order).await?.state() else {
             return Ok(Vec::new());
         };
+
         let read = self.shards.ledger.read_linearizable(|state| {
             LedgerView::over(state.rows).refunds_of(order, after.next(), limit)
         });
         let views = read.await?.into_iter().map(|(entry, number)| async move {
             let number = String::from_utf8_lossy(&number).into_owned();
-            let view = self.refund_view((order, payment), &number, Duration::ZERO).await?;
-            Ok((entry, number, view))
+            let view = self.refund_view(order, payment, &number, Duration::ZERO).await?;
+            Ok(ListedRefund { entry, number, view })
         });
         try_join_all(views).await
     }
@@ -118,33 +131,35 @@ impl MerchantOrders {
     /// `RefundUnknown`.
     async fn refund_view(
         &self,
-        (order, payment): (OrderId, OrderPayment),
+        order: OrderId,
+        payment: OrderPayment,
         number: &str,
         timeout: Duration,
     ) -> Result<RefundView, Failure> {
         let id = refund_id(order, number);
+
         let source = &self.shards.ledger;
         let read = source.read_linearizable(|state| {
             let view = LedgerView::over(state.rows);
-            let effect = view.transfer(IdempotencyKey::Client(id))?.map(|stored| stored.effect);
-            let journal_number = effect.and_then(Effect::journal_number);
-            let entry = journal_number.map(|number| view.journal_entry(number)).transpose()?;
-            Ok::<_, tercet_machine::LoadError>(effect.zip(entry.flatten()))
+            let Some(stored) = view.transfer(IdempotencyKey::Client(id))? else { return Ok(None) };
+            let Some(number) = stored.effect.journal_number() else { return Ok(None) };
+            Ok::<_, LoadError>(view.journal_entry(number)?.map(|entry| (stored.effect, entry)))
         });
         let (effect, entry) = read.await?.ok_or(RequestError::RefundUnknown)?;
-        let view = |state| RefundView { money: entry.money, state, at: entry.at };
-        match effect {
-            Effect::Booked(_) => Ok(view(SettlementState::Settled)),
+
+        let state = match effect {
+            Effect::Booked(_) => SettlementState::Settled,
             Effect::InSuspense(_) => {
                 let key = IdempotencyKey::Client(id);
                 let state = source.read_local(|state| settlement_state(state.rows, key))?;
-                Ok(view(state.unwrap_or(SettlementState::Suspended)))
+                state.unwrap_or(SettlementState::Suspended)
             }
             Effect::Sent(_) => {
                 let target = SetId::of(payment.payer.0);
-                Ok(view(await_transfer(&self.shards, target, id, timeout).await.state))
+                await_transfer(&self.shards, target, id, timeout).await.state
             }
-            other => Err(unexpected(&other)),
-        }
+            other => return Err(unexpected(&other)),
+        };
+        Ok(RefundView { money: entry.money, state, at: entry.at })
     }
 }

@@ -34,14 +34,19 @@ pub(crate) async fn register(
     merchant: AccountId,
     registration: &Registration,
 ) -> Result<MerchantSecrets, Failure> {
+    // Only a merchant that already has a name may leave it out.
     if !registration.name.is_empty() || pay.orders.merchant(merchant).await?.name.is_empty() {
         check_name(&registration.name)?;
     }
-    let return_url = registration.return_url.as_deref().filter(|url| !url.is_empty());
-    return_url.map_or(Ok(()), check_return_url)?;
+    if let Some(url) = &registration.return_url
+        && !url.is_empty()
+    {
+        check_return_url(url)?;
+    }
     if registration.webhook_url.as_ref().is_some_and(|url| url.len() > MAX_WEBHOOK_URL_BYTES) {
         return Err(RequestError::WebhookUrlInvalid.into());
     }
+
     pay.orders.open_merchant(merchant).await?;
     configure(pay, merchant, registration).await.map_err(after_commit)
 }
@@ -53,26 +58,33 @@ async fn configure(
     registration: &Registration,
 ) -> Result<MerchantSecrets, Failure> {
     let keys = &pay.merchant_keys;
-    // The queue checks the address.
+
+    // The subscription comes first, because the queue may refuse the address.
     if let Some(url) = registration.webhook_url.clone() {
         let generation = keys.generation(merchant, false).await?;
         pay.webhooks.set_target(&WebhookTarget { merchant, url, generation }).await?;
     }
+
+    let name = if registration.name.is_empty() { None } else { Some(registration.name.clone()) };
     let change = Operation::SetMerchant(SetMerchant {
         merchant,
-        name: Some(registration.name.clone()).filter(|name| !name.is_empty()),
+        name,
         return_url: registration.return_url.clone(),
         webhook_url: registration.webhook_url.clone(),
     });
     pay.tenpay.ledger_writer.execute_expecting(change, Effect::Updated).await?;
+
     let generation = keys.generation(merchant, registration.renew_keys).await?;
     let url = pay.orders.merchant(merchant).await?.webhook_url;
-    // For the webhooks that wait for a retry. The old key has ended, so the merchant gets the new one
-    // even if the queue is down. The next webhook corrects the subscription.
+
+    // Give the new secret to the webhooks that wait for a retry. A failure is ignored: the old key is
+    // already invalid, so the merchant must get the new one even if the queue is down. The next
+    // webhook corrects the subscription.
     if registration.renew_keys && !url.is_empty() {
         let target = WebhookTarget { merchant, url, generation };
         let _ = tokio::time::timeout(QUEUE_SEND_TIMEOUT, pay.webhooks.set_target(&target)).await;
     }
+
     Ok(MerchantSecrets {
         key: keys.key(merchant, generation),
         webhook_secret: keys.webhook_secret(merchant, generation),

@@ -63,11 +63,13 @@ impl OrphanSearch {
         let shard = self.shard.raft.id();
         let interval = Duration::from_millis(self.payments.after_ms / ORPHAN_SEARCHES);
         let interval = interval.max(SWEEP_EVERY);
+
         while timeout(interval, stop.wait_for(|stopped| *stopped)).await.is_err() {
             if !self.shard.raft.is_active_leader() {
                 *self.payments.stuck.lock() = None;
                 continue;
             }
+
             match self.search(&mut stop).await {
                 Ok(stuck) => {
                     *self.payments.stuck.lock() = Some(stuck);
@@ -82,7 +84,9 @@ impl OrphanSearch {
     /// Checks all payments page by page, with pauses that limit its CPU use. Returns how many
     /// could not be refunded.
     async fn search(&self, stop: &mut watch::Receiver<bool>) -> Result<u64, Failure> {
-        let (mut after, mut stuck) = (None, 0);
+        let mut after = None;
+        let mut stuck = 0;
+
         loop {
             let start = Instant::now();
             let (payments, page_end) = self.shard.read_local(|state| {
@@ -90,9 +94,14 @@ impl OrphanSearch {
                 LedgerView::over(state.rows).paid_packets(after, until, ORPHAN_SEARCH_ROWS)
             })?;
             let pause = start.elapsed() * ORPHAN_SEARCH_PAUSE_FACTOR;
+
             stuck += self.close_all(payments).await;
-            if page_end.is_none() || timeout(pause, stop.wait_for(|stopped| *stopped)).await.is_ok()
-            {
+            if page_end.is_none() {
+                return Ok(stuck);
+            }
+
+            let is_stopped = timeout(pause, stop.wait_for(|stopped| *stopped)).await.is_ok();
+            if is_stopped {
                 return Ok(stuck);
             }
             after = page_end;
@@ -110,6 +119,7 @@ impl OrphanSearch {
             }
             u64::from(closed.is_err())
         });
+
         stream::iter(closings)
             .buffer_unordered(MAX_REFUNDS_IN_FLIGHT)
             .fold(0, |sum, failed| async move { sum + failed })

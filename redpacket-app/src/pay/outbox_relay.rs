@@ -40,13 +40,14 @@ pub(crate) async fn relay(
             () = sleep(OUTBOX_POLL) => {}
             _ = stop.wait_for(|stopped| *stopped) => return,
         }
+
         while shard.raft.is_active_leader() && !*stop.borrow() {
             match relay_next(&shard, stream, &queues, &webhooks).await {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(reason) => {
-                    let (shard_id, stream) = (shard.raft.id().0, stream.0);
-                    tracing::warn!(shard = shard_id, stream, %reason, "cannot relay the outbox; retrying");
+                    let shard = shard.raft.id().0;
+                    tracing::warn!(shard, stream = stream.0, %reason, "cannot relay the outbox; retrying");
                     break;
                 }
             }
@@ -66,7 +67,9 @@ async fn relay_next(
         return Ok(false);
     };
     let is_backlog = records.len() >= MIN_BACKLOG_RECORDS;
-    let (mut order_events, mut paid_packets) = (Vec::new(), Vec::new());
+
+    let mut order_events = Vec::new();
+    let mut paid_packets = Vec::new();
     for record in records {
         match LedgerRecord::from_bytes(&record.bytes) {
             Ok(
@@ -81,6 +84,7 @@ async fn relay_next(
             _ => paid_packets.push(record.bytes),
         }
     }
+
     queues.send_paid_packets(paid_packets).await?;
     webhooks.publish(order_events).await?;
     shard.raft.acknowledge_outside(stream, last_sequence).await?;

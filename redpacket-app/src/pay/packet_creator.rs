@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redpacket_ledger::{Account, AccountKey, LedgerRecord, LedgerView, PaidPacket};
-use redpacket_packets::{Audience, ChatId};
 use redpacket_packets::{
-    Command, OrphanedPayment, PacketId, PacketTerms, Refusal, Reply, check_terms, read,
+    Audience, ChatId, Command, OrphanedPayment, PacketId, PacketTerms, Refusal, Reply, check_terms,
+    read,
 };
 use tercet_client::Delivery;
 use tercet_machine::{Layout as _, LoadError, RowSource, TimestampMs};
@@ -27,6 +27,7 @@ use crate::packet::chats::GetAudience;
 use crate::queues::PACKET_PAID;
 use crate::sets::SetShards;
 
+/// Creates the packets that are paid in one set.
 #[derive(Clone)]
 pub(crate) struct PacketCreator {
     pub(crate) shards: Arc<SetShards>,
@@ -67,15 +68,22 @@ impl PacketCreator {
         paid: Option<NewPayment>,
         timeout: Duration,
     ) -> Result<TimestampMs, Failure> {
-        let (lifetime_ms, fence) = (terms.lifetime_ms, paid.as_ref().map(|paid| paid.fence));
+        let lifetime_ms = terms.lifetime_ms;
+        let fence = paid.as_ref().map(|paid| paid.fence);
+
         let created = match self.find(packet, fence, |stored| *stored == terms).await? {
             Creation::Done(created) => created,
             Creation::Missing { fence, paid_at } => {
-                let audience = match (paid, terms.kind.chat().zip(paid_at)) {
-                    (Some(paid), _) => paid.audience,
-                    (None, None) => Audience::default(),
-                    (None, Some((chat, paid_at))) => self.audience_at(chat, paid_at).await?,
+                let audience = if let Some(paid) = paid {
+                    paid.audience
+                } else if let Some(chat) = terms.kind.chat()
+                    && let Some(paid_at) = paid_at
+                {
+                    self.audience_at(chat, paid_at).await?
+                } else {
+                    Audience::default()
                 };
+
                 let command =
                     Command::CreatePacket { packet, terms: Box::new(terms), fence, audience };
                 self.propose(&command, timeout).await?
@@ -88,12 +96,17 @@ impl PacketCreator {
     /// joined since, or this set has no members any more.
     async fn audience_at(&self, chat: ChatId, at: TimestampMs) -> Result<Audience, Failure> {
         let SetShards { id, packets, sets, .. } = &*self.shards;
-        match packets.read_linearizable(|state| read::chat_in(state.rows, *id, chat)).await? {
-            Some(current) if current.last_joined <= at => Ok(current.audience()),
-            _ => match sets.call(chat.set(), GetAudience { chat, at }).await {
-                Err(Failure::Unknown(reason)) => Err(Failure::NotApplied(reason)),
-                audience => audience,
-            },
+        let copy = packets.read_linearizable(|state| read::chat_in(state.rows, *id, chat)).await?;
+        if let Some(current) = copy
+            && current.last_joined <= at
+        {
+            return Ok(current.audience());
+        }
+
+        match sets.call(chat.set(), GetAudience { chat, at }).await {
+            // A read has no effect, even if its reply was lost.
+            Err(Failure::Unknown(reason)) => Err(Failure::NotApplied(reason)),
+            audience => audience,
         }
     }
 
@@ -103,9 +116,11 @@ impl PacketCreator {
         let PaidPacket { order, payer, left: total, .. } = *paid;
         let sender = payer.owner();
         let packet = PacketId::of_order(sender, order);
+
         let closing = async {
             let found = self.find(packet, None, |stored| stored.payer == payer);
             let Creation::Missing { fence, .. } = found.await? else { return Ok(()) };
+
             tracing::warn!(
                 packet = packet.bits(),
                 "refunding a payment whose packet was not created"
@@ -115,6 +130,7 @@ impl PacketCreator {
             let command = Command::RefundOrphanedPayment(orphan);
             self.propose(&command, ATTEMPT_TIMEOUT).await.map(drop)
         };
+
         match self.shards.packets.unless_stalled(closing).await {
             Err(failure) if failure != Refusal::AlreadyExists.into() => Err(failure),
             _ => Ok(()),
@@ -131,10 +147,14 @@ impl PacketCreator {
         is_same: impl Fn(&PacketTerms) -> bool,
     ) -> Result<Creation, Failure> {
         let shard = &self.shards.packets;
+
         // If the other path (direct or queued) ran first, the packet is usually in the local rows.
         let local_fence = self.fence()?;
         let mut existing = shard.read_local(|state| read::packet(state.rows, packet))?;
-        let (mut empty_escrow, mut paid_at) = (None, None);
+
+        // A caller without a fence has not just paid, so the packet may have been dropped long ago.
+        let mut empty_escrow = None;
+        let mut paid_at = None;
         if existing.is_none() && fence.is_none() {
             let ledger = &self.shards.ledger;
             let escrow = ledger.read_linearizable(|state| read_escrow(state.rows, packet)).await?;
@@ -145,6 +165,7 @@ impl PacketCreator {
             // An empty escrow had a packet. If that is missing now, it was dropped.
             existing = shard.read_linearizable(|state| read::packet(state.rows, packet)).await?;
         }
+
         match (existing.map(|view| view.packet), empty_escrow) {
             (Some(existing), _) if is_same(&existing.terms) => Ok(Creation::Done(existing.created)),
             (Some(_), _) => Err(Refusal::AlreadyExists.into()),
@@ -173,14 +194,15 @@ impl PacketCreator {
         packet: redpacket_ledger::PacketId,
     ) -> Result<Option<PaidPacket>, Failure> {
         let shard = &self.shards.ledger;
-        match shard.read_local(|state| LedgerView::over(state.rows).paid_packet(packet))? {
-            None => {
-                let read = shard
-                    .read_linearizable(|state| LedgerView::over(state.rows).paid_packet(packet));
-                shard.unless_stalled(read).await
-            }
-            payment => Ok(payment),
+        let local = shard.read_local(|state| LedgerView::over(state.rows).paid_packet(packet))?;
+        if local.is_some() {
+            return Ok(local);
         }
+
+        // This replica may not have applied the payment yet.
+        let read =
+            shard.read_linearizable(|state| LedgerView::over(state.rows).paid_packet(packet));
+        shard.unless_stalled(read).await
     }
 
     /// Processes a message of the queue "packet-paid". After an error the queue delivers the
@@ -191,6 +213,7 @@ impl PacketCreator {
             tracing::warn!(queue = PACKET_PAID, "dropped a message without a packet");
             return Ok(());
         };
+
         let Some(payment) = self.find_payment(packet).await? else { return Ok(()) };
         let terms = PacketTerms::from_bytes(&payment.details).map_err(|error| {
             Failure::NotApplied(format!("cannot decode the terms of the packet: {error}"))
@@ -198,16 +221,18 @@ impl PacketCreator {
         if check_terms(&terms).is_err() {
             return self.close(&payment).await;
         }
+
         let shard = &self.shards.packets;
-        let result = shard.unless_stalled(self.create(packet, terms, None, COMMAND_TIMEOUT)).await;
-        // The packet was closed as an orphan, which refunds the payment.
-        if result == Err(Refusal::AlreadyExists.into()) {
-            return Ok(());
-        }
-        result.map(drop).inspect_err(|failure| {
-            if matches!(failure, Failure::Refused(_)) {
-                tracing::error!(packet = packet.bits(), %failure, "cannot create a paid packet");
+        match shard.unless_stalled(self.create(packet, terms, None, COMMAND_TIMEOUT)).await {
+            Ok(_) => Ok(()),
+            // The packet was closed as an orphan, which refunds the payment.
+            Err(failure) if failure == Refusal::AlreadyExists.into() => Ok(()),
+            Err(failure) => {
+                if matches!(failure, Failure::Refused(_)) {
+                    tracing::error!(packet = packet.bits(), %failure, "cannot create a paid packet");
+                }
+                Err(failure)
             }
-        })
+        }
     }
 }

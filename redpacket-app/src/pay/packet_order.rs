@@ -56,6 +56,7 @@ pub(crate) async fn find(
     let shard = &shards.ledger;
     let read = shard.read_linearizable(|state| ledger_status(state.rows, order, payer));
     let mut status = read.await?;
+
     if let (PacketOrderState::Paid, Some(packet)) = (status.state, status.packet) {
         let shard = &shards.packets;
         if shard.read_local(|state| was_created_for(state.rows, packet, payer))?
@@ -94,6 +95,7 @@ fn ledger_status(
         }
         None => return Ok(ABSENT),
     };
+
     let Some(entry) = view.journal_entry(number)? else { return Ok(ABSENT) };
     let (AccountKey::Customer(debited), AccountKey::Escrow(packet)) = (entry.debit, entry.credit)
     else {
@@ -102,16 +104,23 @@ fn ledger_status(
     if debited != payer {
         return Ok(ABSENT);
     }
-    let refund = view.transfer(IdempotencyKey::Refund(packet))?;
-    let refund = refund.and_then(|stored| stored.effect.journal_number());
-    let refund = refund.map(|number| view.journal_entry(number)).transpose()?.flatten();
-    let is_empty = view.account(entry.credit)?.is_some_and(|escrow| escrow.balance.0 == 0);
+
+    let refund_effect = view.transfer(IdempotencyKey::Refund(packet))?.map(|stored| stored.effect);
+    let refund = match refund_effect.and_then(Effect::journal_number) {
+        Some(number) => view.journal_entry(number)?,
+        None => None,
+    };
+    let is_escrow_empty = view.account(entry.credit)?.is_some_and(|escrow| escrow.balance.0 == 0);
+
+    let state = if refund.is_some() {
+        PacketOrderState::Refunded
+    } else if is_escrow_empty {
+        PacketOrderState::Sent
+    } else {
+        PacketOrderState::Paid
+    };
     Ok(PacketOrderStatus {
-        state: match (refund, is_empty) {
-            (Some(_), _) => PacketOrderState::Refunded,
-            (None, true) => PacketOrderState::Sent,
-            (None, false) => PacketOrderState::Paid,
-        },
+        state,
         packet: Some(packet),
         total_fen: entry.money.amount.0,
         refunded_fen: refund.map_or(0, |refund| refund.money.amount.0),

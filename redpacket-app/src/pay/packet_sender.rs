@@ -13,8 +13,7 @@
 use std::sync::Arc;
 
 use redpacket_ledger::{Effect, LedgerView, Money, Operation, PasswordAttempt, PayPacket};
-use redpacket_packets::Audience;
-use redpacket_packets::{PacketId, PacketTerms, PacketType, Refusal, check_terms, read};
+use redpacket_packets::{Audience, PacketId, PacketTerms, PacketType, Refusal, check_terms, read};
 use tercet_machine::{Layout as _, LoadError, RowSource, TimestampMs};
 
 use crate::failure::{Failure, unexpected};
@@ -55,9 +54,9 @@ impl PacketLimits {
         let shares = i64::from(terms.shares);
         if terms.shares > self.max_shares {
             Err(Refusal::TooManyShares)
-        } else if terms.total.0 < shares.saturating_mul(self.min_share_fen) {
+        } else if terms.total.0 < shares * self.min_share_fen {
             Err(Refusal::ShareBelowOneFen)
-        } else if terms.total.0 > shares.saturating_mul(self.max_share_fen) {
+        } else if terms.total.0 > shares * self.max_share_fen {
             Err(Refusal::ShareAboveLimit)
         } else {
             Ok(())
@@ -70,7 +69,8 @@ impl Payment for PacketTerms {
     type Receipt = SentPacket;
 
     fn find(&self, rows: &dyn RowSource) -> Result<Option<()>, LoadError> {
-        Ok(LedgerView::over(rows).is_booked(&payment_of(self))?.then_some(()))
+        let is_booked = LedgerView::over(rows).is_booked(&payment_of(self))?;
+        Ok(if is_booked { Some(()) } else { None })
     }
 
     /// Refuses: as [`check_terms`] and [`PacketLimits::check`]; `PasswordNeeded`; as [`PacketSender::send`];
@@ -100,6 +100,7 @@ fn payment_of(terms: &PacketTerms) -> Operation {
     })
 }
 
+/// Sends the packets of the users of one set.
 #[derive(Clone)]
 pub(crate) struct PacketSender {
     pub(crate) shards: Arc<SetShards>,
@@ -122,23 +123,52 @@ impl PacketSender {
         attempt: PasswordAttempt,
     ) -> Result<SentPacket, Failure> {
         let packet = PacketId::of_order(terms.sender, terms.order);
+
         let checked = async {
             let audience = self.check_participants(packet, &terms).await?;
-            self.check_risk(&terms).await.map(|()| audience)
+            self.check_risk(&terms).await?;
+            Ok(audience)
         };
         let audience = match checked.await {
             Ok(audience) => Some(audience),
-            // The repeat of a paid order does not fail because somebody has left, or a set is down.
-            Err(Failure::Refused(_)) if self.settle_or_cancel(&terms).await? => None,
-            Err(refused @ Failure::Refused(_)) => return Err(refused),
-            Err(_) if !self.is_new_order(&terms).await? => None,
-            Err(Failure::Unknown(reason)) => return Err(Failure::NotApplied(reason)),
-            Err(failure) => return Err(failure),
+            Err(failure) => {
+                self.fail_unless_repeat(&terms, failure).await?;
+                None
+            }
         };
+
+        // The fence must be read before the payment.
         let fence = self.packet_creator.fence()?;
         let is_new = self.pay(&terms, attempt).await?;
-        let paid = audience.filter(|_| is_new).map(|audience| NewPayment { fence, audience });
+
+        let paid = match audience {
+            Some(audience) if is_new => Some(NewPayment { fence, audience }),
+            _ => None,
+        };
         self.create(terms, paid).await
+    }
+
+    /// Decides what a failed check means for the request. The repeat of a paid order must not fail
+    /// because somebody has left the chat or a set is down, so `Ok` lets it go on to the ledger.
+    async fn fail_unless_repeat(
+        &self,
+        terms: &PacketTerms,
+        failure: Failure,
+    ) -> Result<(), Failure> {
+        let is_repeat = match failure {
+            // A refusal is final, so the order must never be paid afterwards.
+            Failure::Refused(_) => self.settle_or_cancel(terms).await?,
+            _ => !self.is_new_order(terms).await?,
+        };
+        if is_repeat {
+            return Ok(());
+        }
+
+        match failure {
+            // The checks only read, so this request has had no effect.
+            Failure::Unknown(reason) => Err(Failure::NotApplied(reason)),
+            failure => Err(failure),
+        }
     }
 
     /// Creates the packet of a booked payment, unless it exists.
@@ -167,11 +197,14 @@ impl PacketSender {
         terms: &PacketTerms,
     ) -> Result<Audience, Failure> {
         let SetShards { id: home, packets, sets, .. } = &*self.shards;
+
         let existing = packets.read_local(|state| read::packet_in(state.rows, *home, packet))?;
         if existing.is_some_and(|existing| existing.terms.payer != terms.payer) {
             return Err(Refusal::AlreadyExists.into());
         }
+
         name_of(&self.shards, terms.sender).await?;
+
         let chat = match terms.kind {
             PacketType::Direct { recipient: user } => {
                 return sets.call(user.set(), GetUser { user }).await.map(|()| Audience::default());
@@ -180,6 +213,7 @@ impl PacketSender {
             | PacketType::GroupLucky { chat }
             | PacketType::Exclusive { chat, .. } => chat,
         };
+
         let read = packets.read_linearizable(|state| {
             let membership = read::membership(state.rows, chat, terms.sender)?;
             Ok::<_, LoadError>((read::chat_in(state.rows, *home, chat)?, membership))
@@ -191,6 +225,7 @@ impl PacketSender {
             }
             _ => return Err(Refusal::NotMember.into()),
         };
+
         if let PacketType::Exclusive { users, .. } = &terms.kind {
             sets.call(chat.set(), CheckMembers { chat, users: users.iter().copied().collect() })
                 .await?;
@@ -201,17 +236,19 @@ impl PacketSender {
     /// Returns whether the order is paid. If it is not, it never will be, so that a late copy of a
     /// refused request is refused too.
     async fn settle_or_cancel(&self, terms: &PacketTerms) -> Result<bool, Failure> {
-        // A stored refusal is a new row.
+        // A cancellation adds a row, so it is not allowed while disks are nearly full.
         if let Err(no_space) = self.shards.ledger.raft.check_disk_space()
             && self.is_new_order(terms).await?
         {
             return Err(no_space.into());
         }
+
         let operation = Operation::SettleOrCancel(terms.order);
         let effect = self.accounts.ledger_writer.execute(operation, COMMAND_TIMEOUT).await?;
         Ok(matches!(effect, Effect::Booked(_)))
     }
 
+    /// Whether the ledger has neither a payment nor a cancellation for the order.
     async fn is_new_order(&self, terms: &PacketTerms) -> Result<bool, Failure> {
         let status = packet_order::find(&self.shards, terms.order, terms.sender).await?;
         Ok(status.state == PacketOrderState::Absent)
@@ -223,17 +260,19 @@ impl PacketSender {
         if !self.risk.has_client() || !self.is_new_order(terms).await? {
             return Ok(());
         }
+
         let PacketTerms { payer, order, .. } = *terms;
         self.risk.check(PaymentAttempt { payer, merchant: None, order, fen: terms.total.0 }).await
     }
 
     /// Returns whether this call has booked the payment, and not an earlier one.
     async fn pay(&self, terms: &PacketTerms, attempt: PasswordAttempt) -> Result<bool, Failure> {
-        let spender = (terms.payer, terms.total.0);
+        let PacketTerms { payer, total, .. } = *terms;
         let reply = self
             .pending
-            .spend_with_password(&self.accounts, spender, Some(attempt), payment_of(terms))
+            .spend_with_password(&self.accounts, payer, total.0, Some(attempt), payment_of(terms))
             .await?;
+
         match reply.single()? {
             effect @ Effect::Booked(_) => Ok(reply.booked_at(effect).is_some()),
             Effect::Cancelled => Err(redpacket_ledger::Refusal::OrderCancelled.into()),

@@ -4,10 +4,11 @@
 //!  hash = salt, 16 bytes | HMAC over account, salt and password, with a key of the cluster
 //! ```
 //!
-//! No slow hash protects a million possibilities. The key protects them against a thief of the rows,
-//! and the ledger's attempt counter against a thief of a session.
+//! There are only a million passwords, so no slow hash could protect them. The key protects them
+//! against somebody who steals the rows, and the ledger's attempt counter against somebody who steals
+//! a session.
 //!
-//! Invariant: nothing depends on the verdict of an attempt until the ledger has answered it.
+//! Invariant: nothing depends on whether an attempt was correct until the ledger has answered it.
 
 use std::sync::Arc;
 
@@ -59,10 +60,12 @@ impl PaymentPasswords {
         password: &str,
     ) -> Result<(), Failure> {
         check_strength(password)?;
+
         let stored = self.read_hash(user).await?;
         if stored.is_some() {
             self.submit(self.attempt(user, stored.as_ref(), current_password)?).await?;
         }
+
         self.replace(user, stored.as_ref(), password).await
     }
 
@@ -100,12 +103,14 @@ impl PaymentPasswords {
     ) -> Result<T, Failure> {
         let account = user.account();
         let shard = &self.shards.ledger;
+
         let local =
             shard.read_local(|state| LedgerView::over(state.rows).password_hash(account))?;
         match pay(self.attempt(user, local.as_ref(), password)?).await {
             Err(failure) if failure == Refusal::PasswordChanged.into() => {}
             paid => return paid.map_err(attempt_failure),
         }
+
         let stored = self.read_hash(user).await?;
         pay(self.attempt(user, stored.as_ref(), password)?).await.map_err(attempt_failure)
     }
@@ -121,6 +126,7 @@ impl PaymentPasswords {
         if stored.is_some() && password.is_empty() {
             return Err(RequestError::PasswordNeeded);
         }
+
         let counter = attempt_counter_of(user);
         let is_correct =
             stored.is_none_or(|stored| is_match(&self.key, counter.account, &stored.0, password));
@@ -185,9 +191,13 @@ const fn attempt_counter_of(user: UserId) -> PasswordCheck {
 
 /// Refuses: `PasswordWeak`, `PasswordCommon`.
 pub(crate) fn check_strength(password: &str) -> Result<(), RequestError> {
-    let digits = <[u8; 6]>::try_from(password.as_bytes()).ok();
-    let digits = digits.filter(|digits| digits.iter().all(u8::is_ascii_digit));
-    if is_common(digits.ok_or(RequestError::PasswordWeak)?) {
+    let Ok(digits) = <[u8; 6]>::try_from(password.as_bytes()) else {
+        return Err(RequestError::PasswordWeak);
+    };
+    if !digits.iter().all(u8::is_ascii_digit) {
+        return Err(RequestError::PasswordWeak);
+    }
+    if is_common(digits) {
         return Err(RequestError::PasswordCommon);
     }
     Ok(())

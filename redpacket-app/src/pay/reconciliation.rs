@@ -5,11 +5,13 @@
 
 use std::fmt::Write as _;
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use futures::{Stream, StreamExt as _, stream};
 use redpacket_ledger::limits::MAX_PAGE_ITEMS;
 use redpacket_ledger::{
-    AccountId, JournalNumber, LedgerView, OrderId, StatementLine, StatementOrder, StatementQuery,
+    AccountId, Fen, JournalNumber, LedgerView, OrderId, StatementLine, StatementOrder,
+    StatementQuery,
 };
 use redpacket_packets::limits::YEAR_ZONE_MS as CHINA_UTC_OFFSET_MS;
 use tercet_machine::{LoadError, TimestampMs};
@@ -21,6 +23,13 @@ use crate::tenpay::statement::{kind_name, subject_of};
 const DAY_MS: u64 = 24 * 3_600_000;
 const HEADER: &str = "kind,entry,time_ms,order,number,amount_fen,balance_fen,refund\n";
 
+/// The end of the period that a file covers, and the merchant's balances at its start and its end.
+struct Period {
+    before: TimestampMs,
+    opening: Fen,
+    closing: Fen,
+}
+
 /// The file of a day, in chunks. For a day that has not ended, it has the entries until now, and
 /// its last row is `interim` instead of `closing`. Refuses: `DayInvalid`.
 pub(crate) async fn reconciliation_file(
@@ -30,19 +39,24 @@ pub(crate) async fn reconciliation_file(
 ) -> Result<impl Stream<Item = Result<String, Failure>> + use<>, Failure> {
     let from = start_of_day(day).ok_or(RequestError::DayInvalid)?;
     let day_end = from.plus(DAY_MS);
+
     let read = shards.ledger.read_linearizable_with_time(|state| {
+        let view = LedgerView::over(state.rows);
         // The file ends before the current millisecond, in which more entries may be booked.
-        let (view, before) = (LedgerView::over(state.rows), day_end.min(state.now));
-        let balances = (view.balance_at(merchant, from)?, view.balance_at(merchant, before)?);
-        Ok::<_, LoadError>((before, balances))
+        let before = day_end.min(state.now);
+        let opening = view.balance_at(merchant, from)?;
+        let closing = view.balance_at(merchant, before)?;
+        Ok::<_, LoadError>(Period { before, opening, closing })
     });
-    let (before, (opening, closing)) = read.await?;
+    let Period { before, opening, closing } = read.await?;
     if before < from {
         return Err(RequestError::DayInvalid.into());
     }
+
     let opening_rows = format!("{HEADER}opening,,{},,,0,{},\n", from.0, opening.0);
     let kind = if before == day_end { "closing" } else { "interim" };
     let closing_row = format!("{kind},,{},,,0,{},\n", before.0, closing.0);
+
     let mut query = Some(StatementQuery {
         order: StatementOrder::OldestFirst,
         from: Some(from),
@@ -57,13 +71,13 @@ pub(crate) async fn reconciliation_file(
             rows
         }))
     });
+
     // Yield between pages, so that a large file does not starve other tasks.
-    Ok(stream::iter([Ok(opening_rows)].into_iter().chain(pages).chain([Ok(closing_row)])).then(
-        |chunk| async {
-            tokio::task::yield_now().await;
-            chunk
-        },
-    ))
+    let chunks = [Ok(opening_rows)].into_iter().chain(pages).chain([Ok(closing_row)]);
+    Ok(stream::iter(chunks).then(|chunk| async {
+        tokio::task::yield_now().await;
+        chunk
+    }))
 }
 
 /// Returns the CSV rows of one page of the statement, and the query for the next page if there is
@@ -76,20 +90,24 @@ fn read_page(
     let shard = &shards.ledger;
     let page =
         shard.read_local(|state| LedgerView::over(state.rows).statement(merchant, &query))?;
+
     let mut rows = String::new();
     for line in &page.lines {
         let StatementLine { number, change, balance, entry, .. } = line;
         let subject = subject_of(shards, line)?;
         let order = subject.order.map_or_else(String::new, |order| format!("{:032x}", order.0));
-        let (kind, order_number) = (kind_name(line), csv_text(&subject.order_number));
+        let kind = kind_name(line);
+        let order_number = csv_text(&subject.order_number);
         let refund = refund_number(shards, subject.order, *number)?;
-        let (number, at, change, balance) = (number.0, entry.at.0, change.0, balance.0);
+
         // Writing to a String cannot fail.
         let _ = writeln!(
             rows,
-            "{kind},{number},{at},{order},{order_number},{change},{balance},{refund}"
+            "{kind},{},{},{order},{order_number},{},{},{refund}",
+            number.0, entry.at.0, change.0, balance.0
         );
     }
+
     Ok((rows, page.next.map(|next| StatementQuery { cursor: Some(next), ..query })))
 }
 
@@ -120,8 +138,9 @@ fn start_of_day(day: &str) -> Option<TimestampMs> {
     if day.len() != "YYYY-MM-DD".len() || !day.is_ascii() {
         return None;
     }
-    let midnight = |day: &str| humantime::parse_rfc3339(&format!("{day}T00:00:00Z")).ok();
-    let since_epoch = midnight(day)?.duration_since(midnight("1970-01-01")?).ok()?;
+
+    let midnight_utc = humantime::parse_rfc3339(&format!("{day}T00:00:00Z")).ok()?;
+    let since_epoch = midnight_utc.duration_since(UNIX_EPOCH).ok()?;
     u64::try_from(since_epoch.as_millis()).ok()?.checked_sub(CHINA_UTC_OFFSET_MS).map(TimestampMs)
 }
 

@@ -27,12 +27,22 @@ pub(crate) struct PaymentAttempt {
     pub(crate) fen: i64,
 }
 
+/// Why the risk system has given no verdict.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum RiskError {
+    #[error("{0}")]
+    Call(Arc<dyn std::error::Error + Send + Sync>),
+    #[error("no reply in time")]
+    Timeout,
+}
+
 /// The client of a risk system.
 pub(crate) trait RiskClient: Send + Sync {
     /// Whether the payment is allowed. Fails if the risk system does not answer.
-    fn is_allowed(&self, attempt: PaymentAttempt) -> BoxFuture<'_, Result<bool, String>>;
+    fn is_allowed(&self, attempt: PaymentAttempt) -> BoxFuture<'_, Result<bool, RiskError>>;
 }
 
+/// The risk checks of a node.
 pub(crate) struct RiskCheck {
     payer_rate_limiter: KeyedRateLimiter<AccountId>,
     client: Option<Arc<dyn RiskClient>>,
@@ -57,14 +67,20 @@ impl RiskCheck {
         if attempt.merchant.is_some() {
             self.payer_rate_limiter.check(&attempt.payer)?;
         }
+
         let Some(client) = &self.client else { return Ok(()) };
         let error = match timeout(RISK_TIMEOUT, client.is_allowed(attempt)).await {
             Ok(Ok(true)) => return Ok(()),
             Ok(Ok(false)) => return Err(RequestError::TooRisky.into()),
             Ok(Err(error)) => error,
-            Err(_) => "no reply in time".to_owned(),
+            Err(_) => RiskError::Timeout,
         };
-        tracing::warn!(error, fen = attempt.fen, "the risk system does not answer");
+
+        tracing::warn!(
+            error = error.to_string(),
+            fen = attempt.fen,
+            "the risk system does not answer"
+        );
         if attempt.fen <= MAX_RISK_FAIL_OPEN_FEN {
             return Ok(());
         }
@@ -77,10 +93,10 @@ mod tests {
     use super::*;
 
     /// Returns a fixed answer. With `None` it never answers.
-    struct FakeRiskClient(Option<Result<bool, String>>);
+    struct FakeRiskClient(Option<Result<bool, RiskError>>);
 
     impl RiskClient for FakeRiskClient {
-        fn is_allowed(&self, _: PaymentAttempt) -> BoxFuture<'_, Result<bool, String>> {
+        fn is_allowed(&self, _: PaymentAttempt) -> BoxFuture<'_, Result<bool, RiskError>> {
             match self.0.clone() {
                 Some(answer) => Box::pin(std::future::ready(answer)),
                 None => Box::pin(std::future::pending()),
@@ -94,13 +110,14 @@ mod tests {
             (MAX_RISK_FAIL_OPEN_FEN, MAX_RISK_FAIL_OPEN_FEN + 1, MAX_RISK_PAYMENT_FEN + 1);
         let refused = || Err(Failure::from(RequestError::TooRisky));
         let unavailable = || Err(Failure::NotApplied("the risk system does not answer".to_owned()));
+        let down = RiskError::Call(Arc::new(std::io::Error::other("down")));
         let table = [
             (Some(Ok(true)), small, Ok(())),
             (Some(Ok(true)), large, Ok(())),
             (Some(Ok(true)), too_large, refused()),
             (Some(Ok(false)), small, refused()),
-            (Some(Err("down".to_owned())), small, Ok(())),
-            (Some(Err("down".to_owned())), large, unavailable()),
+            (Some(Err(down.clone())), small, Ok(())),
+            (Some(Err(down)), large, unavailable()),
             (None, small, Ok(())),
             (None, large, unavailable()),
         ];

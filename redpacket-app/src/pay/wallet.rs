@@ -14,6 +14,7 @@ use crate::limits::COMMAND_TIMEOUT;
 use crate::pay::Pay;
 use crate::pay::entrance::Payment;
 use crate::pay::merchant_orders::{OrderView, booked_attempt};
+use crate::tenpay::Tenpay;
 use crate::tenpay::settlement::SettlementState;
 
 /// A top-up or a withdrawal.
@@ -86,7 +87,8 @@ impl Payment for TopUp {
     type Receipt = ();
 
     fn find(&self, rows: &dyn RowSource) -> Result<Option<()>, LoadError> {
-        Ok(LedgerView::over(rows).is_booked(&Operation::Fund(self.transfer.into()))?.then_some(()))
+        let is_booked = LedgerView::over(rows).is_booked(&Operation::Fund(self.transfer.into()))?;
+        Ok(if is_booked { Some(()) } else { None })
     }
 
     async fn book(&self, pay: &Pay, password: &str) -> Result<(), Failure> {
@@ -112,16 +114,19 @@ impl Payment for Withdrawal {
     type Receipt = ();
 
     fn find(&self, rows: &dyn RowSource) -> Result<Option<()>, LoadError> {
-        Ok(LedgerView::over(rows).is_booked(&Operation::Withdraw(self.0.into()))?.then_some(()))
+        let Self(transfer) = *self;
+        let is_booked = LedgerView::over(rows).is_booked(&Operation::Withdraw(transfer.into()))?;
+        Ok(if is_booked { Some(()) } else { None })
     }
 
     async fn book(&self, pay: &Pay, password: &str) -> Result<(), Failure> {
         let Self(transfer) = *self;
         pay.passwords.check(transfer.user, password).await?;
 
-        let spender = (transfer.user.account(), transfer.fen);
+        let Tenpay { pending, accounts, .. } = &*pay.tenpay;
         let operation = Operation::Withdraw(transfer.into());
-        let reply = pay.tenpay.pending.spend(&pay.tenpay.accounts, spender, operation).await?;
+        let reply =
+            pending.spend(accounts, transfer.user.account(), transfer.fen, operation).await?;
         expect_booked(reply.single()?)
     }
 

@@ -7,12 +7,12 @@
 //! They follow the Standard Webhooks specification. The subscription has the merchant's secret, and
 //! the queue signs each attempt with the current time.
 //!
-//! The ledger has the merchant's address, and the subscription is only a copy. Its filter is a hash of the
-//! address and of the generation of the secret. It is compared before each publish. So if the queue has lost the
-//! subscription, or has an older one after a restore, it is made again.
+//! The ledger stores the merchant's address, and the subscription is only a copy. Its filter is a hash
+//! of the address and of the generation of the secret, and is checked before each publish. So if the
+//! queue has lost the subscription, or has an older one after a restore, it is created again.
 //!
 //! The queue signs only what this server has signed with the subscription's publisher key. So the
-//! permission to send to the topic forges no webhook.
+//! permission to publish to the topic is not enough to forge a webhook.
 //!
 //! The queue server delivers the requests. Its subscriptions provide leases, exponential backoff
 //! for a day, throttling of slow merchants, a check of the target address, and a dead-letter queue.
@@ -39,7 +39,7 @@ use crate::sets::LedgerShard;
 /// The queue's refusals if it lacks a merchant's subscription: the topic or the subscription does not
 /// exist, the topic has no subscription, none matches, or the topic's name is unknown.
 const NO_WEBHOOK_REFUSALS: [u16; 5] = [51, 55, 63, 64, 20_002];
-/// How often an event is published that matches no subscription.
+/// How often to try to publish an event that matches no subscription.
 const PUBLISH_ATTEMPTS: usize = 3;
 /// The queue's refusal of a URL.
 const ENDPOINT_INVALID: u16 = 60;
@@ -98,13 +98,18 @@ fn subscription_name(merchant: AccountId) -> String {
 }
 
 impl WebhookPublisher {
-    /// Makes the merchant's subscription that of `target`. Without a URL it is removed, with the webhooks
-    /// that wait for a retry. Refuses: `WebhookUrlInvalid`. Errors: `Unknown`.
+    /// Updates the merchant's subscription to match `target`. Without a URL the subscription is removed,
+    /// with the webhooks that wait for a retry. Refuses: `WebhookUrlInvalid`. Errors: `Unknown`.
     pub(crate) async fn set_target(&self, target: &WebhookTarget) -> Result<(), Failure> {
         if target.url.is_empty() {
             let name = subscription_name(target.merchant);
-            return unless_missing(self.queues.unsubscribe(&topic(target.merchant), &name).await);
+            return match self.queues.unsubscribe(&topic(target.merchant), &name).await {
+                // A subscription that does not exist needs no change.
+                Err(error) if is_missing(&error) => Ok(()),
+                removed => Ok(removed?),
+            };
         }
+
         match self.subscribe(target).await {
             Err(Error::Refused { number: ENDPOINT_INVALID, .. }) => {
                 Err(RequestError::WebhookUrlInvalid.into())
@@ -141,15 +146,17 @@ impl WebhookPublisher {
             if target.url.is_empty() {
                 return Ok(());
             }
+
             published = self.try_publish(&target, &event).await;
             if !published.as_ref().is_err_and(is_missing) {
                 break;
             }
         }
+
         Ok(handle_publish_result(&event, published, &self.dropped)?)
     }
 
-    /// Makes the subscription again, unless it is that of `target`.
+    /// Creates the subscription again if it is missing, or does not match `target`.
     async fn repair(&self, target: &WebhookTarget) -> Result<(), Error> {
         let merchant = target.merchant;
         match self.queues.subscription(&topic(merchant), &subscription_name(merchant)).await {
@@ -157,6 +164,7 @@ impl WebhookPublisher {
             Err(error) if !is_missing(&error) => return Err(error),
             _ => {}
         }
+
         let merchant = format!("{:032x}", merchant.0);
         tracing::warn!(%merchant, "the queue lacks the subscription of a merchant; making it again");
         self.subscribe(target).await
@@ -164,6 +172,7 @@ impl WebhookPublisher {
 
     async fn try_publish(&self, target: &WebhookTarget, event: &WebhookEvent) -> Result<(), Error> {
         self.repair(target).await?;
+
         let WebhookEvent { merchant, id, payload } = event;
         let signature = self.keys.publisher_signature(*merchant, id, payload);
         let headers = [("webhook-id", id.clone()), ("publisher-signature", signature)];
@@ -187,15 +196,9 @@ fn is_missing(error: &Error) -> bool {
     matches!(error, Error::Refused { number, .. } if NO_WEBHOOK_REFUSALS.contains(number))
 }
 
-/// A subscription that does not exist needs no change.
-fn unless_missing(changed: Result<(), Error>) -> Result<(), Failure> {
-    match changed {
-        Err(error) if is_missing(&error) => Ok(()),
-        changed => Ok(changed?),
-    }
-}
-
-/// Decides from the result of a publish whether the webhook is done. An event that the topic refuses, or that this node's key may not publish, is dropped and
+/// Decides from the result of a publish whether the webhook is done.
+///
+/// An event that the topic refuses, or that this node's key may not publish, is dropped and
 /// counted: retries would block the events of all other merchants in the outbox. After any other
 /// error, such as a wrong clock or an unknown key, the event is published again.
 fn handle_publish_result(
@@ -217,37 +220,40 @@ fn handle_publish_result(
 /// The event for a record of the ledger's outbox, or `None` if the record does not concern a
 /// merchant.
 fn event_from_record(record: &LedgerRecord) -> Option<WebhookEvent> {
-    let id = |id: u128| format!("{id:032x}");
-    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let (LedgerRecord::OrderPaid { order, merchant, money, at, number, .. }
     | LedgerRecord::OrderRefunded { order, merchant, money, at, number, .. }
     | LedgerRecord::OrderExpired { order, merchant, money, at, number }) = record
     else {
         return None;
     };
+
     let mut data = json!({
-        "order": id(order.0), "merchant": id(merchant.0), "number": text(number),
+        "order": id_to_hex(order.0),
+        "merchant": id_to_hex(merchant.0),
+        "number": String::from_utf8_lossy(number),
         "amount_fen": money.amount.0,
     });
     let (kind, refund): (&str, &[u8]) = match record {
         LedgerRecord::OrderPaid { payer, .. } => {
-            data["payer"] = id(payer.0).into();
+            data["payer"] = id_to_hex(payer.0).into();
             ("order.paid", b"")
         }
         LedgerRecord::OrderRefunded { refund, refunded, .. } => {
-            data["refund"] = text(refund).into();
+            data["refund"] = String::from_utf8_lossy(refund).into();
             data["refunded_fen"] = refunded.0.into();
             ("order.refunded", refund)
         }
         _ => ("order.expired", b""),
     };
+
     let timestamp = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at.0));
-    Some(WebhookEvent {
-        merchant: *merchant,
-        id: id(derive_id(&[kind.as_bytes(), &order.0.to_be_bytes(), refund])),
-        payload: json!({ "type": kind, "timestamp": timestamp.to_string(), "data": data })
-            .to_string(),
-    })
+    let payload = json!({ "type": kind, "timestamp": timestamp.to_string(), "data": data });
+    let id = derive_id(&[kind.as_bytes(), &order.0.to_be_bytes(), refund]);
+    Some(WebhookEvent { merchant: *merchant, id: id_to_hex(id), payload: payload.to_string() })
+}
+
+fn id_to_hex(id: u128) -> String {
+    format!("{id:032x}")
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ pub(crate) mod payments;
 use std::sync::Arc;
 
 use redpacket_packets::SetId;
+use tercet_machine::ShardId;
 use tercet_replica::RaftNode;
 
 use self::packets::VoidPacket;
@@ -47,8 +48,8 @@ pub(crate) struct Unlocking {
 pub(crate) struct Unlock {
     pub(crate) sets: Arc<Sets>,
     pub(crate) replica: Arc<RaftNode>,
-    /// Whether the differences are booked.
-    pub(crate) books: bool,
+    /// Whether the differences are booked, or only listed.
+    pub(crate) books_differences: bool,
     pub(crate) progress: JobProgress,
 }
 
@@ -56,29 +57,26 @@ impl Unlock {
     /// Errors: a set does not answer. Then the others cannot be compared with it.
     pub(crate) async fn run(self) -> Result<Unlocking, Failure> {
         let ids = self.sets.current_ids().await?;
-        let mut recovered = Vec::new();
-        for &set in &ids {
-            let ReadOnly { shards } =
-                self.sets.call(set, GetReadOnly {}).await.map_err(|failure| {
-                    Failure::NotApplied(format!(
-                        "all sets must answer, and set {set} does not: {failure}"
-                    ))
-                })?;
-            recovered.extend((!shards.is_empty()).then_some((set, shards)));
-        }
+        let recovered = self.recovered_sets(&ids).await?;
         let mut result = Unlocking { report: Report::new(), ..Unlocking::default() };
+
         // The payments of all sets come first: an audit compares its set with the other recovered ones.
-        let mut unbooked = Vec::new();
+        let mut sets_with_unbooked = Vec::new();
         for &(set, _) in &recovered {
             for &peer in ids.iter().filter(|peer| **peer != set) {
                 self.progress.send_replace(format!("set {set}: comparing it with set {peer}"));
-                let texts = payments::reconcile(&self.sets, set, peer, self.books).await?;
-                unbooked.extend((!self.books && !texts.is_empty()).then_some(set));
-                for text in texts {
+                let differences =
+                    payments::reconcile(&self.sets, set, peer, self.books_differences).await?;
+
+                if !self.books_differences && !differences.is_empty() {
+                    sets_with_unbooked.push(set);
+                }
+                for text in differences {
                     result.add(set, text);
                 }
             }
         }
+
         for (set, shards) in recovered {
             let mut report = self.audit(set, &mut result).await?;
             for &peer in ids.iter().filter(|peer| **peer != set) {
@@ -87,7 +85,10 @@ impl Unlock {
                 }
             }
 
-            if report.is_ok() && report.uncompared.is_empty() && !unbooked.contains(&set) {
+            let can_unlock = report.is_ok()
+                && report.uncompared.is_empty()
+                && !sets_with_unbooked.contains(&set);
+            if can_unlock {
                 // The packet shard is first. If this is interrupted, it queues its unpaid claims,
                 // so the next audit does not report them as late.
                 for shard in shards {
@@ -103,20 +104,42 @@ impl Unlock {
         Ok(result)
     }
 
+    /// The sets among `ids` that have read-only shards, each with those shards.
+    async fn recovered_sets(&self, ids: &[SetId]) -> Result<Vec<(SetId, Vec<ShardId>)>, Failure> {
+        let mut recovered = Vec::new();
+        for &set in ids {
+            let ReadOnly { shards } =
+                self.sets.call(set, GetReadOnly {}).await.map_err(|failure| {
+                    Failure::NotApplied(format!(
+                        "all sets must answer, and set {set} does not: {failure}"
+                    ))
+                })?;
+            if !shards.is_empty() {
+                recovered.push((set, shards));
+            }
+        }
+        Ok(recovered)
+    }
+
     /// Audits a set. If differences are booked, it voids the packets that differ and audits again.
     async fn audit(&self, set: SetId, result: &mut Unlocking) -> Result<Report, Failure> {
         let mut report = audit_set(&self.sets, set, false, &self.progress).await?;
         for _ in 1..MAX_UNLOCK_AUDITS {
-            let differing = report.differing_packets.iter().copied().map(Some);
-            let packets: Vec<_> =
-                differing.chain(report.is_journal_short.then_some(None)).collect();
+            // `None` stands for all dropped packets whose entries the journal has lost.
+            let mut packets: Vec<_> = report.differing_packets.iter().copied().map(Some).collect();
+            if report.is_journal_short {
+                packets.push(None);
+            }
+
             for &packet in &packets {
-                let voided = self.sets.call(set, VoidPacket { packet, books: self.books }).await?;
+                let call = VoidPacket { packet, books_differences: self.books_differences };
+                let voided = self.sets.call(set, call).await?;
                 result.add(set, voided.text);
             }
-            if packets.is_empty() || !self.books {
+            if packets.is_empty() || !self.books_differences {
                 break;
             }
+
             let next = audit_set(&self.sets, set, false, &self.progress).await?;
             let is_stuck = next.differing_packets == report.differing_packets;
             report = next;

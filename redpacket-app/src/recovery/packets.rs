@@ -24,16 +24,19 @@ use crate::sets::{SetCall, SetShards};
 /// No claim has this number. Its id pays the rest of an escrow whose refund was booked before.
 const REST_SHARE: u32 = 0;
 
-/// Replies with a description of the difference.
+/// Voids a packet if `books_differences` is set. Replies with a description of the difference.
 #[derive(bilrost::Message)]
 pub(crate) struct VoidPacket {
     /// `None` for all dropped packets whose entries the journal has lost.
+    #[bilrost(1)]
     pub(crate) packet: Option<PacketId>,
-    pub(crate) books: bool,
+    #[bilrost(2)]
+    pub(crate) books_differences: bool,
 }
 
 #[derive(bilrost::Message)]
 pub(crate) struct Description {
+    #[bilrost(1)]
     pub(super) text: String,
 }
 
@@ -49,7 +52,7 @@ impl SetCall for VoidPacket {
 impl VoidPacket {
     async fn describe_and_book(self, shards: &SetShards) -> Result<String, Failure> {
         let Some(packet) = self.packet else {
-            if self.books {
+            if self.books_differences {
                 void(shards, None).await?;
             }
             return Ok(
@@ -58,6 +61,7 @@ impl VoidPacket {
                     .to_owned(),
             );
         };
+
         let view =
             shards.packets.read_linearizable(|state| read::packet(state.rows, packet)).await?;
         let Payout { credits, rest, unpaid_fen } = payout(shards, packet, view.as_ref()).await?;
@@ -68,14 +72,16 @@ impl VoidPacket {
              {rest_fen} fen back to its sender, {unpaid_fen} fen of claims stay unpaid",
             packet.bits()
         );
-        if !self.books {
+        if !self.books_differences {
             return Ok(text);
         }
+
         tracing::warn!(set = shards.id.0, "booking a difference: {text}");
         book(shards, credits.into_iter().map(Repair::Credit).collect()).await?;
         if let Some(view) = &view {
             void(shards, Some(SettledPacket::of(packet, &view.packet, &view.progress))).await?;
         }
+
         // A packet shard that is writable may have got another claim. The next audit finds that.
         let left =
             shards.packets.read_linearizable(|state| read::packet(state.rows, packet)).await?;
@@ -98,6 +104,8 @@ struct Payout {
     unpaid_fen: i64,
 }
 
+/// Plans how to empty the escrow of a packet: first the unpaid claims of `view`, as far as the money
+/// lasts, and then the payer.
 async fn payout(
     shards: &SetShards,
     packet: PacketId,
@@ -113,6 +121,7 @@ async fn payout(
             }) => (payer, balance.0),
             _ => (AccountId::default(), 0),
         };
+
         let credit = |share, account: AccountId, fen| CreditShare {
             share: ShareId { packet, share },
             payer,
@@ -120,6 +129,7 @@ async fn payout(
             to_shard: account.owner().set().ledger_shard(),
             money: Money::cny(fen),
         };
+
         let mut payout = Payout::default();
         for (number, share) in (1..).zip(view.iter().flat_map(|view| &view.shares)) {
             let claim = credit(number, share.user.account(), share.fen.0);
@@ -133,6 +143,7 @@ async fn payout(
                 payout.unpaid_fen += share.fen.0;
             }
         }
+
         let refund = match ledger.transfer(IdempotencyKey::Refund(packet))? {
             Some(_) => Repair::Credit(credit(REST_SHARE, payer, left)),
             None => {
@@ -140,7 +151,9 @@ async fn payout(
                 Repair::Refund(RefundPacket { packet, payer, money, is_undone: false })
             }
         };
-        payout.rest = (left > 0).then_some((left, refund));
+        if left > 0 {
+            payout.rest = Some((left, refund));
+        }
         Ok::<_, LoadError>(payout)
     });
     read.await

@@ -1,5 +1,5 @@
 //! Finds the payments between a recovered set and another one that only the other one knows, and books
-//! them again; see [`Repair`]. The clearing accounts tell their serial numbers, and the other
+//! them again; see [`Repair`]. The clearing accounts give their serial numbers, and the other
 //! set's journal has their details.
 //!
 //! What the recovered set had sent is booked first. A transfer that it had received may be reversed,
@@ -21,21 +21,22 @@ use crate::failure::{Failure, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
 use crate::sets::{SetCall, SetShards, Sets};
 
-/// Describes each payment with `peer` that `set` has lost, and books it if `books`.
+/// Describes each payment with `peer` that `set` has lost, and books it if `books_differences` is set.
 pub(super) async fn reconcile(
     sets: &Sets,
     set: SetId,
     peer: SetId,
-    books: bool,
+    books_differences: bool,
 ) -> Result<Vec<String>, Failure> {
     // The recovered set is read last, so that it does not look behind if its ledger is writable.
     let other = sets.call(peer, GetClearing { peer: set.ledger_shard() }).await?;
     let own = sets.call(set, GetClearing { peer: peer.ledger_shard() }).await?;
+    let lost = find_lost(sets, set, peer, &own, &other).await?;
+
     let mut texts = Vec::new();
-    for repairs in find_lost(sets, set, peer, &own, &other).await?.chunks(MAX_REPAIRS) {
-        texts.extend(
-            sets.call(set, RepairPayments { repairs: repairs.to_vec(), books }).await?.texts,
-        );
+    for repairs in lost.chunks(MAX_REPAIRS) {
+        let call = RepairPayments { repairs: repairs.to_vec(), books_differences };
+        texts.extend(sets.call(set, call).await?.texts);
     }
     Ok(texts)
 }
@@ -53,42 +54,50 @@ async fn find_lost(
     for (currency, account) in &other.accounts {
         let own = own.account(*currency);
         missing += account.received.saturating_sub(own.sent);
-        // The lost ones are the oldest. The later ones are still in the outbox.
-        missing += if lost_received > 0 { account.sent.saturating_sub(own.received) } else { 0 };
+        if lost_received > 0 {
+            missing += account.sent.saturating_sub(own.received);
+        }
     }
-    let (mut sent, mut received, mut before) = (Vec::new(), Vec::new(), JournalNumber(u64::MAX));
+
+    let mut sent = Vec::new();
+    let mut received = Vec::new();
+    let mut before = JournalNumber(u64::MAX);
     while missing > 0 {
         if before <= JournalNumber(1) {
             let what = format!("the journal of set {peer} lacks {missing} payments with set {set}");
             return Err(Failure::NotApplied(what));
         }
+
         let PaymentPage { first, repairs } =
             sets.call(peer, ListPayments { peer: set.ledger_shard(), before }).await?;
         for repair in repairs.into_iter().rev() {
-            let (list, payment, known, last) = match repair {
-                Repair::Sent(payment) => {
-                    let currency = payment.money.currency;
-                    (
-                        &mut sent,
-                        payment,
-                        own.account(currency).sent,
-                        other.account(currency).received,
-                    )
+            match repair {
+                Repair::Sent(LostPayment { serial, money, .. }) => {
+                    let last_known = own.account(money.currency).sent;
+                    if serial <= last_known || serial > other.account(money.currency).received {
+                        continue;
+                    }
+                    sent.push(repair);
                 }
-                Repair::Received(payment) | Repair::Returned(payment) if lost_received > 0 => {
-                    let currency = payment.money.currency;
-                    let known = own.account(currency).received;
-                    (&mut received, payment, known, other.account(currency).sent)
+                Repair::Received(LostPayment { serial, money, .. })
+                | Repair::Returned(LostPayment { serial, money, .. })
+                    if lost_received > 0 =>
+                {
+                    let last_known = own.account(money.currency).received;
+                    if serial <= last_known || serial > other.account(money.currency).sent {
+                        continue;
+                    }
+                    received.push(repair);
                 }
                 _ => continue,
-            };
-            if payment.serial > known && payment.serial <= last {
-                list.push(repair);
-                missing = missing.saturating_sub(1);
             }
+            missing = missing.saturating_sub(1);
         }
         before = first;
     }
+
+    // Of the payments that `set` has not received, the lost ones are the oldest. The later ones are
+    // still in the outbox.
     let received =
         received.into_iter().rev().take(usize::try_from(lost_received).unwrap_or(usize::MAX));
     Ok(sent.into_iter().rev().chain(received).collect())
@@ -133,6 +142,7 @@ async fn sum_sent(
     let mut sum = 0;
     let mut missing = serials.clone().count();
     let mut before = JournalNumber(u64::MAX);
+
     while missing > 0 && before > JournalNumber(1) {
         let page = sets.call(from, ListPayments { peer: to.ledger_shard(), before }).await?;
         for repair in page.repairs {
@@ -153,13 +163,17 @@ async fn sum_sent(
 /// with its payments to and from `peer`, each as the repair that `peer` would need for it.
 #[derive(bilrost::Message)]
 pub(crate) struct ListPayments {
+    #[bilrost(1)]
     peer: ShardId,
+    #[bilrost(2)]
     before: JournalNumber,
 }
 
 #[derive(bilrost::Message)]
 pub(crate) struct PaymentPage {
+    #[bilrost(1)]
     first: JournalNumber,
+    #[bilrost(2)]
     repairs: Vec<Repair>,
 }
 
@@ -172,6 +186,7 @@ impl SetCall for ListPayments {
             let ledger = LedgerView::over(state.rows);
             let end = self.before.min(ledger.last_entry()?.next());
             let first = JournalNumber(end.0.saturating_sub(MAX_PAGE_ITEMS as u64).max(1));
+
             let mut repairs = Vec::new();
             for (number, entry) in ledger.journal(first, MAX_PAGE_ITEMS)?.entries {
                 if number < end
@@ -183,7 +198,9 @@ impl SetCall for ListPayments {
             Ok::<_, LoadError>((first, repairs))
         });
         let (first, mut repairs) = read.await?;
+
         shards.packets.catch_up().await?;
+        // The journal has no payee for a share that went to another set, but the claim names its user.
         for repair in &mut repairs {
             if let Repair::Received(LostPayment { id: PaymentId::Share(id), payee, .. }) = repair
                 && let Ok(share) = u16::try_from(id.share)
@@ -209,14 +226,21 @@ fn repair_for(
     entry: &JournalEntry,
 ) -> Result<Option<Repair>, LoadError> {
     let JournalEntry { money, code, memo, serial, .. } = *entry;
-    let payment = entry.received_payment().or(entry.sent_payment());
-    let Some((_, id)) = payment.filter(|(shard, _)| *shard == peer) else { return Ok(None) };
-    let (payer, payee) = (customer(entry.debit), customer(entry.credit));
+    let Some((shard, id)) = entry.received_payment().or(entry.sent_payment()) else {
+        return Ok(None);
+    };
+    if shard != peer {
+        return Ok(None);
+    }
+
+    let payer = customer(entry.debit);
+    let payee = customer(entry.credit);
     let mut payment =
         LostPayment { peer: own.ledger_shard(), id, serial, money, code, memo, payer, payee };
     if entry.received_payment().is_some() {
         return Ok(Some(Repair::Sent(payment)));
     }
+
     if let PaymentId::Transfer(id) = id {
         if ledger.transfer(IdempotencyKey::IncomingReversal(peer, id))?.is_some() {
             return Ok(Some(Repair::Returned(payment)));
@@ -231,16 +255,19 @@ fn repair_for(
     Ok(Some(Repair::Received(payment)))
 }
 
-/// Completes repairs with what the recovered set knows, and books them if `books`. Replies with
-/// their descriptions.
+/// Completes repairs with what the recovered set knows, and books them if `books_differences` is set.
+/// Replies with their descriptions.
 #[derive(bilrost::Message)]
 pub(crate) struct RepairPayments {
+    #[bilrost(1)]
     repairs: Vec<Repair>,
-    books: bool,
+    #[bilrost(2)]
+    books_differences: bool,
 }
 
 #[derive(bilrost::Message)]
 pub(crate) struct Descriptions {
+    #[bilrost(1)]
     texts: Vec<String>,
 }
 
@@ -255,7 +282,8 @@ impl SetCall for RepairPayments {
         });
         let repairs: Vec<Repair> = read.await?;
         let texts: Vec<String> = repairs.iter().filter_map(describe).collect();
-        if self.books {
+
+        if self.books_differences {
             for text in &texts {
                 tracing::warn!(set = shards.id.0, "booking a difference: {text}");
             }
@@ -283,10 +311,11 @@ fn complete(ledger: &LedgerView<'_>, repair: Repair) -> Result<Repair, LoadError
             }
         }
         Repair::Received(payment @ LostPayment { id: PaymentId::Transfer(id), .. }) => {
-            let order = (payment.code == PAYMENT_CODE).then(|| ledger.order(OrderId(payment.memo)));
             if ledger.transfer(IdempotencyKey::Reversal(payment.peer, id))?.is_some() {
                 Repair::Returned(payment)
-            } else if let Some(order) = order.transpose()?.flatten() {
+            } else if payment.code == PAYMENT_CODE
+                && let Some(order) = ledger.order(OrderId(payment.memo))?
+            {
                 Repair::Received(LostPayment { payee: order.merchant, ..payment })
             } else {
                 repair
@@ -303,12 +332,14 @@ fn describe(repair: &Repair) -> Option<String> {
         Repair::Received(payment) | Repair::Returned(payment) => ("from", payment),
         Repair::Credit(_) | Repair::Refund(_) => return None,
     };
+
     let LostPayment { id, money, payer, payee, .. } = *payment;
     let name = match id {
         PaymentId::Share(id) => format!("share {} of packet {:032x}", id.share, id.packet.bits()),
         PaymentId::Transfer(id) => format!("transfer {:032x}", id.0),
         PaymentId::Reversal(id) => format!("the reversal of transfer {:032x}", id.0),
     };
+
     let is_reversible = matches!(id, PaymentId::Transfer(_)) && payment.code != REFUND_CODE;
     let action = match repair {
         Repair::Sent(_) if payer != UNKNOWN_ACCOUNT => {
@@ -322,11 +353,12 @@ fn describe(repair: &Repair) -> Option<String> {
         }
         _ => "put it into a suspense account".to_owned(),
     };
+
     let peer = SetId::of_shard(payment.peer)?;
     Some(format!("it has lost {name}, {} {direction} set {peer}; {action}", money.amount))
 }
 
-/// Errors: also `Unknown` if the ledger does not book all of them.
+/// Books repairs in the ledger of this set. Errors: also `Unknown` if it does not book all of them.
 pub(super) async fn book(shards: &SetShards, repairs: Vec<Repair>) -> Result<(), Failure> {
     let count = repairs.len();
     match shards.ledger.propose(&Command::Repair(repairs), COMMAND_TIMEOUT).await?.reply.body {

@@ -37,9 +37,10 @@ impl PeerCall {
 
     /// Splits a message into its purpose and its body.
     pub(crate) fn decode(message: &Bytes) -> Option<(Self, Bytes)> {
-        let all = [Self::Status, Self::Set, Self::Request, Self::ReadStream, Self::CloseStream];
         let first = *message.first()?;
-        Some((all.into_iter().find(|call| *call as u8 == first)?, message.slice(1..)))
+        let all = [Self::Status, Self::Set, Self::Request, Self::ReadStream, Self::CloseStream];
+        let call = all.into_iter().find(|call| *call as u8 == first)?;
+        Some((call, message.slice(1..)))
     }
 }
 
@@ -53,7 +54,7 @@ type CallTable = fn(&Sets, SetId, u16, Bytes) -> BoxFuture<'_, Result<Bytes, Fai
 
 /// A call that a set answers from its own shards.
 pub(crate) trait SetCall: OwnedMessage + Numbered + Send + Sized {
-    /// The one of the set's [`super::Services`] that answers.
+    /// The service that answers: one of the set's [`super::Services`].
     type Service: Send + Sync + 'static;
     type Reply: OwnedMessage + Send;
 
@@ -68,9 +69,13 @@ pub(crate) trait SetCall: OwnedMessage + Numbered + Send + Sized {
 
 #[derive(bilrost::Message)]
 struct CallEnvelope {
+    #[bilrost(1)]
     set: SetId,
+    #[bilrost(2)]
     number: u16,
+    #[bilrost(3)]
     body: Bytes,
+    #[bilrost(4)]
     traceparent: Option<String>,
 }
 
@@ -110,25 +115,27 @@ impl From<Failure> for CallResult {
 
 impl CallResult {
     fn into_reply(self) -> Result<Bytes, Failure> {
-        Err(match self {
-            Self::Done(reply) => return Ok(reply),
-            Self::PacketsRefusal(refusal) => refusal.into(),
-            Self::LedgerRefusal(refusal) => refusal.into(),
-            Self::RequestRefusal(refusal) => refusal.into(),
-            Self::NotApplied(reason) => Failure::NotApplied(reason),
-            Self::Busy(after_ms) => Failure::Busy { after_ms },
-            Self::Unknown(reason) => Failure::Unknown(reason),
-        })
+        match self {
+            Self::Done(reply) => Ok(reply),
+            Self::PacketsRefusal(refusal) => Err(refusal.into()),
+            Self::LedgerRefusal(refusal) => Err(refusal.into()),
+            Self::RequestRefusal(refusal) => Err(refusal.into()),
+            Self::NotApplied(reason) => Err(Failure::NotApplied(reason)),
+            Self::Busy(after_ms) => Err(Failure::Busy { after_ms }),
+            Self::Unknown(reason) => Err(Failure::Unknown(reason)),
+        }
     }
 }
 
 impl Sets {
-    /// Runs a call in a set. Refuses: as the call, and [`SetCall::UNKNOWN_SET`].
+    /// Runs a call in a set. Refuses: as the call, and [`SetCall::UNKNOWN_SET`]. Errors: `Unknown` if
+    /// the call may have run on another node, and its reply was lost.
     pub(crate) async fn call<C: SetCall>(&self, set: SetId, call: C) -> Result<C::Reply, Failure> {
         if let Some(local) = self.local::<C::Service>(set) {
             let _waiting = self.permit_to_wait(set)?;
             return Box::pin(call.run(&local)).await;
         }
+
         if !self.exists(set).await? {
             return Err(Failure::Refused(C::UNKNOWN_SET));
         }
@@ -141,10 +148,12 @@ impl Sets {
         let forwarded =
             self.forward(set, PeerCall::Set.encode(&envelope), Repetition::Safe).await?;
         let result = CallResult::decode(forwarded.reply).map_err(undecodable_reply)?.into_reply();
+
+        // "Not applied" is true only of the last attempt.
         if forwarded.is_repeat { result.map_err(after_commit) } else { result }
     }
 
-    /// Answers the body of a [`PeerCall::Set`].
+    /// Answers the body of a [`PeerCall::Set`]. The reply is empty if this node does not lead the set.
     pub(crate) async fn answer(&self, body: Bytes, table: CallTable) -> Bytes {
         let result = match decode_exactly(body) {
             Ok(CallEnvelope { set, number, body, traceparent }) => {
@@ -156,7 +165,12 @@ impl Sets {
             }
             Err(error) => Err(undecodable_call(error)),
         };
-        result.map_or_else(CallResult::from, CallResult::Done).encode_to_bytes()
+
+        let result = match result {
+            Ok(reply) => CallResult::Done(reply),
+            Err(failure) => CallResult::from(failure),
+        };
+        result.encode_to_bytes()
     }
 
     /// Decodes a call, runs it and encodes its reply.

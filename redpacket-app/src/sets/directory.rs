@@ -8,7 +8,7 @@ use super::{GetReadOnly, Sets};
 use crate::failure::{Failure, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
 
-/// Sets count as being of one size if their usernames differ by at most this.
+/// Sets count as equally large if their numbers of usernames differ by at most this.
 const MAX_EVEN_DIFFERENCE: u64 = 50;
 
 impl Sets {
@@ -28,14 +28,16 @@ impl Sets {
         }
     }
 
-    /// Gives a free username to a new user. That user's home is a set that is
-    /// up, and writable if there is one; see [`order_for_new_user`]. Returns the owner, who may be another user.
+    /// Assigns a free username to a new user, whose home is a set that is up and, if possible, writable;
+    /// see [`order_for_new_user`]. Returns the owner of the username, who may be another user.
     pub(crate) async fn claim_username(&self, username: &str) -> Result<UserId, Failure> {
         if let Some(owner) = self.find_username(username).await? {
             return Ok(owner);
         }
+
         self.directory.raft.check_disk_space()?;
         let user = UserId(self.set_for_new_user().await?.id(rand::random()));
+
         let claim = ClaimUsername { username: username.to_owned(), user };
         let owner = self
             .directory
@@ -50,31 +52,36 @@ impl Sets {
         let sizes = self.directory.raft.with_machine(|directory| {
             sets.iter().map(|set| (directory.usernames(*set), *set)).collect()
         })?;
+
         let mut read_only = None;
         for (_, set) in order_for_new_user(sizes, rand::random_range(0..=sets.len())) {
             let shards = [set.ledger_shard(), set.packet_shard()];
-            if shards.iter().all(|shard| self.replica.may_have_leader(*shard))
-                && try_join_all(shards.map(|shard| self.replica.find_leader(shard))).await.is_ok()
-            {
-                if self.call(set, GetReadOnly {}).await.is_ok_and(|it| it.shards.is_empty()) {
-                    return Ok(set);
-                }
-                read_only = read_only.or(Some(set));
+            let is_up = shards.iter().all(|shard| self.replica.may_have_leader(*shard))
+                && try_join_all(shards.map(|shard| self.replica.find_leader(shard))).await.is_ok();
+            if !is_up {
+                continue;
+            }
+
+            match self.call(set, GetReadOnly {}).await {
+                Ok(reply) if reply.shards.is_empty() => return Ok(set),
+                _ => read_only = read_only.or(Some(set)),
             }
         }
+
         read_only.ok_or_else(|| Failure::NotApplied("no set has a leader".to_owned()))
     }
 }
 
-/// Orders sets, each with its number of usernames, by how well they suit a new user. While they are of one
-/// size, the emptiest comes first. Otherwise `turn` decides, from 0 to the number of sets, and the emptiest
-/// has two turns. So a new set catches up without getting all new users, who are the most active ones.
+/// Orders sets, each with its number of usernames, by how well they suit a new user.
+///
+/// While they are equally large, the emptiest comes first. Otherwise `turn`, from 0 to the number of
+/// sets, selects the first one, and the emptiest has two turns. So a new set catches up without getting
+/// all new users, who are the most active ones.
 fn order_for_new_user(mut sets: Vec<(u64, SetId)>, turn: usize) -> Vec<(u64, SetId)> {
     sets.sort_unstable();
-    if sets
-        .first()
-        .zip(sets.last())
-        .is_some_and(|(emptiest, fullest)| fullest.0 > emptiest.0 + MAX_EVEN_DIFFERENCE)
+
+    if let [(emptiest, _), .., (fullest, _)] = sets[..]
+        && fullest > emptiest + MAX_EVEN_DIFFERENCE
     {
         let chosen = turn % sets.len();
         sets[..=chosen].rotate_right(1);

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A node serves the sets in whose shards it votes. For any other set it turns to the leader of that
-//! set's packet shard: it passes on a whole request (see `api::forwarding`), or makes a [`SetCall`].
+//! set's packet shard: it forwards a whole request (see `api::forwarding`), or makes a [`SetCall`].
 
 mod call;
 mod directory;
@@ -46,13 +46,13 @@ pub(crate) struct Sets {
     directory: Arc<Shard<DirectoryMachine>>,
     /// The sets that this node serves.
     local: RwLock<BTreeMap<SetId, Services>>,
-    /// Permits of the requests that wait for a set without a leader. They are few, so that such a
-    /// set leaves the node's capacity to the others.
+    /// Permits of the requests that wait for a set without a leader. There are only a few, so that such
+    /// a set cannot use up the node's capacity.
     waiting: Arc<Semaphore>,
 }
 
-/// What a set runs on this node, by type. So a system finds its own part of another set, and this module
-/// need not know the systems above it.
+/// The services that a set runs on this node, by type. So a system finds its own part of another set,
+/// and this module need not know the systems above it.
 #[derive(Default)]
 pub(crate) struct Services(Extensions);
 
@@ -85,8 +85,9 @@ impl Drop for Served<'_> {
 /// Whether a forwarded message is sent again if it may have arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Repetition {
+    /// It is sent again.
     Safe,
-    /// The client decides.
+    /// It is not sent again. The outcome is unknown, and the client decides whether to retry.
     Unsafe,
 }
 
@@ -120,7 +121,7 @@ impl Sets {
         Ok(self.ids().collect())
     }
 
-    /// Whether a set exists. Errors: `NotApplied`.
+    /// Whether a set exists. Errors: `NotApplied`, `Busy`.
     pub(crate) async fn exists(&self, set: SetId) -> Result<bool, Failure> {
         if u32::from(set.0) >= self.count() {
             // Anybody can invent an id, and the directory may have no leader.
@@ -157,8 +158,8 @@ impl Sets {
         })
     }
 
-    /// Whether this node takes a message that another has sent to the leader of a set. A former leader
-    /// refuses it, because the sender would otherwise never look for the new one.
+    /// Whether this node accepts a message that another node has sent to the leader of a set. A former
+    /// leader refuses it, because the sender would otherwise never look for the new one.
     pub(crate) fn is_led_here(&self, set: SetId) -> bool {
         self.local::<SetShards>(set).is_some_and(|shards| !shards.packets.raft.is_led_elsewhere())
     }
@@ -176,8 +177,8 @@ impl Sets {
         }
     }
 
-    /// The permit for a request that uses a set, if that has no leader. Errors: `NotApplied` if too
-    /// many requests wait.
+    /// The permit that a request needs to wait for a set, or `None` if the set may have a leader. Errors:
+    /// `NotApplied` if too many requests wait.
     pub(crate) fn permit_to_wait(
         &self,
         set: SetId,
@@ -190,7 +191,8 @@ impl Sets {
     }
 
     /// Sends a message to a node that serves `set`, and waits through a change of leader. A node
-    /// that does not lead the set replies with no bytes.
+    /// that does not lead the set replies with no bytes. Errors: `Unknown` if any attempt may have
+    /// arrived, and otherwise `NotApplied`.
     pub(crate) async fn forward(
         &self,
         set: SetId,
@@ -200,6 +202,7 @@ impl Sets {
         let permit = self.permit_to_wait(set)?;
         let mut request = SetRequest { sets: self, set, message, repetition, permit };
         let mut retries = Retries::within(SET_LEADER_TIMEOUT);
+
         let result = self.replica.ask_leader(set.packet_shard(), &mut request, &mut retries).await;
         match result {
             Ok(forwarded) => Ok(Forwarded { is_repeat: retries.is_in_doubt(), ..forwarded }),

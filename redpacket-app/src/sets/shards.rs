@@ -16,7 +16,7 @@ pub(crate) type LedgerShard = Shard<LedgerMachine>;
 /// The shard with the users, chats and packets of a set.
 pub(crate) type PacketShard = Shard<PacketsMachine>;
 
-/// This node's replicas of a set, and the way to the other sets.
+/// This node's replicas of a set, and its access to the other sets.
 pub(crate) struct SetShards {
     pub(crate) id: SetId,
     pub(crate) ledger: Arc<LedgerShard>,
@@ -31,12 +31,13 @@ impl SetShards {
     /// is this one, which refuses the unknown account.
     pub(crate) async fn shard_to_credit(&self, account: AccountId) -> Result<ShardId, Failure> {
         let set = SetId::of(account.0);
-        Ok(if self.sets.exists(set).await? { set } else { self.id }.ledger_shard())
+        let target = if self.sets.exists(set).await? { set } else { self.id };
+        Ok(target.ledger_shard())
     }
 
-    /// Whether the set was restored from a backup, and is not released yet. A halted replica may not
-    /// know, so it counts too.
-    pub(crate) fn is_held(&self) -> bool {
+    /// Whether the set was restored from a backup, and no operator has activated it yet with
+    /// `tercet cluster release`. A halted replica may not know, so it counts as restored too.
+    pub(crate) fn may_be_restored(&self) -> bool {
         self.ledger.raft.is_halted()
             || self.packets.raft.is_halted()
             || self.ledger.raft.is_restored()
@@ -79,6 +80,7 @@ pub(crate) struct GetReadOnly {}
 
 #[derive(bilrost::Message)]
 pub(crate) struct ReadOnly {
+    #[bilrost(1)]
     pub(crate) shards: Vec<ShardId>,
 }
 
@@ -87,10 +89,16 @@ impl SetCall for GetReadOnly {
     type Reply = ReadOnly;
 
     async fn run(self, shards: &SetShards) -> Result<ReadOnly, Failure> {
-        let (ledger, packets) = (&shards.ledger, &shards.packets);
+        let SetShards { ledger, packets, .. } = shards;
         futures::try_join!(ledger.catch_up(), packets.catch_up())?;
-        let packets = packets.raft.is_read_only().then(|| packets.raft.id());
-        let ledger = ledger.raft.is_read_only().then(|| ledger.raft.id());
-        Ok(ReadOnly { shards: packets.into_iter().chain(ledger).collect() })
+
+        let mut read_only = Vec::new();
+        if packets.raft.is_read_only() {
+            read_only.push(packets.raft.id());
+        }
+        if ledger.raft.is_read_only() {
+            read_only.push(ledger.raft.id());
+        }
+        Ok(ReadOnly { shards: read_only })
     }
 }

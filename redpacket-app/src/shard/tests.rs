@@ -106,7 +106,7 @@ async fn follower_reads_acknowledged_state_and_the_current_time_without_log_entr
     }
 
     // The command is committed, so a failed read of its result must not be "not applied".
-    let failure = LoadError::Store(StoreFailure("the disk fails".to_owned()));
+    let failure = LoadError::Store(StoreFailure::new("the disk fails".to_owned()));
     let read = follower.read_after_commit::<()>(applied(), |_| Err(failure.clone())).await;
     assert!(matches!(read, Err(Failure::Unknown(_))), "{read:?}");
 }

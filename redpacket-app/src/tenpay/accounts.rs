@@ -64,6 +64,7 @@ impl Accounts {
         let account = user.account();
         let open = OpenAccount { account, kind: CustomerKind::User, currency: Currency::CNY };
         self.ledger_writer.execute(Operation::OpenAccount(open), COMMAND_TIMEOUT).await?;
+
         // Set the limits before the user has a session and can pay. Limits set by an operator are
         // kept.
         if self.initial_limits != InitialLimits::default() {
@@ -76,6 +77,7 @@ impl Accounts {
             };
             self.ledger_writer.execute(Operation::SetSpendingLimit(limit), COMMAND_TIMEOUT).await?;
         }
+
         if fund_fen > 0 {
             let id = first_funding_id(user);
             let fund = ExternalTransfer { id, account, money: Money::cny(fund_fen), memo: 0 };
@@ -128,13 +130,15 @@ impl Accounts {
     ) -> Result<StatementPage, Failure> {
         let read = self.shards.ledger.read_bounded_stale(max_age, |state| {
             let view = LedgerView::over(state.rows);
-            let exists = view.account(AccountKey::Customer(account))?.is_some();
-            Ok::<_, LoadError>((exists, view.statement(account, query)?))
+            let account_row = view.account(AccountKey::Customer(account))?;
+            Ok::<_, LoadError>((account_row.is_some(), view.statement(account, query)?))
         });
-        match read.await? {
-            (true, page) => Ok(page),
-            (false, _) => Err(redpacket_ledger::Refusal::AccountUnknown.into()),
+
+        let (account_exists, page) = read.await?;
+        if !account_exists {
+            return Err(redpacket_ledger::Refusal::AccountUnknown.into());
         }
+        Ok(page)
     }
 }
 
@@ -156,6 +160,7 @@ fn read_account(
         pending_credits: u32::try_from(pending_credits.len()).unwrap_or(u32::MAX),
         suspended: if has_suspense_items { view.suspended_amount(id)?.0 } else { 0 },
     };
+
     Ok(Some(AccountView { account, balance, journal: ledger.journal_end().0 }))
 }
 

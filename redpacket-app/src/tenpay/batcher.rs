@@ -54,7 +54,8 @@ impl LedgerReply {
     /// The time at which this batch has booked `effect`. Returns `None` if the effect has no
     /// journal entry, or if an earlier request with the same id has booked it.
     pub(crate) fn booked_at(&self, effect: Effect) -> Option<TimestampMs> {
-        effect.journal_number().filter(|number| *number >= self.first).map(|_| self.at)
+        let number = effect.journal_number()?;
+        if number >= self.first { Some(self.at) } else { None }
     }
 }
 
@@ -87,7 +88,7 @@ pub(crate) struct LedgerBatcher {
     proposed_at: ProposedAt,
 }
 
-/// Since when a batch is in flight, and none has ended.
+/// When the first batch was proposed since one last ended. `None` if there has been none since.
 type ProposedAt = Arc<Mutex<Option<Instant>>>;
 
 impl LedgerBatcher {
@@ -113,15 +114,21 @@ impl LedgerBatcher {
     ) -> Result<LedgerReply, Failure> {
         let (reply, result) = oneshot::channel();
         let bytes = items.iter().map(encoded_bytes).sum();
+
         let execution = async {
-            let sent = self.requests.send(BatchRequest { items, bytes, reply }).await;
-            sent.map_err(|_| Failure::NotApplied("the node is stopping".to_owned()))?;
+            if self.requests.send(BatchRequest { items, bytes, reply }).await.is_err() {
+                return Err(Failure::NotApplied("the node is stopping".to_owned()));
+            }
+            // From here on the operations may have been proposed.
             result
                 .await
                 .unwrap_or_else(|_| Err(Failure::Unknown("the node is stopping".to_owned())))
         };
-        let timed_out = || Failure::Unknown("no reply in time".to_owned());
-        timeout(max_wait, execution).await.unwrap_or_else(|_| Err(timed_out()))
+
+        match timeout(max_wait, execution).await {
+            Ok(result) => result,
+            Err(_) => Err(Failure::Unknown("no reply in time".to_owned())),
+        }
     }
 }
 
@@ -138,6 +145,7 @@ fn encoded_bytes(item: &BatchItem) -> usize {
     details + OPERATION_BYTES
 }
 
+/// Collects the waiting requests into batches and proposes them, until all senders are gone.
 async fn run(
     shard: Arc<LedgerShard>,
     mut requests: mpsc::Receiver<BatchRequest>,
@@ -145,6 +153,7 @@ async fn run(
 ) {
     let in_flight = Arc::new(Semaphore::new(MAX_BATCHES_IN_FLIGHT as usize));
     let mut leftover = None;
+
     loop {
         let first = match leftover.take() {
             Some(first) => first,
@@ -153,12 +162,15 @@ async fn run(
                 None => return,
             },
         };
+
         let permits = Arc::clone(&in_flight).acquire_many_owned(first.permits());
         let Ok(permits) = permits.await else { return };
+
         // Yield, so that the callers of the previous batch can add their next requests to this one.
         tokio::task::yield_now().await;
         let (batch, not_in_batch) = collect(first, || requests.try_recv().ok());
         leftover = not_in_batch;
+
         if !batch.is_empty() {
             proposed_at.lock().get_or_insert_with(Instant::now);
             tercet_runtime::spawn(propose(
@@ -176,18 +188,23 @@ fn collect(
     first: BatchRequest,
     mut next_request: impl FnMut() -> Option<BatchRequest>,
 ) -> (Vec<BatchRequest>, Option<BatchRequest>) {
-    let (mut batch, mut items, mut bytes) = (Vec::new(), 0, 0);
+    let mut batch = Vec::new();
+    let mut items = 0;
+    let mut bytes = 0;
+
     let mut candidate = Some(first);
     while let Some(request) = candidate.take().or_else(&mut next_request) {
         if request.reply.is_closed() {
             // The caller has given up, and nothing was proposed yet.
             continue;
         }
+
         let is_full = items + request.items.len() > MAX_BATCH_ITEMS
             || bytes + request.bytes > MAX_BATCH_BYTES;
         if is_full && !batch.is_empty() {
             return (batch, Some(request));
         }
+
         items += request.items.len();
         bytes += request.bytes;
         let is_last = request.has_open_chain();
@@ -199,6 +216,7 @@ fn collect(
     (batch, None)
 }
 
+/// Proposes one batch, and sends each caller its results.
 async fn propose(
     shard: Arc<LedgerShard>,
     mut batch: Vec<BatchRequest>,
@@ -207,9 +225,11 @@ async fn propose(
 ) {
     let counts: Vec<usize> = batch.iter().map(|request| request.items.len()).collect();
     let items = batch.iter_mut().flat_map(|request| std::mem::take(&mut request.items)).collect();
+
     let applied = shard.propose(&Command::Batch(items), COMMAND_TIMEOUT).await;
     *proposed_at.lock() = None;
     drop(permits);
+
     let replies = applied.and_then(|applied| split(applied.reply, applied.commit.index, &counts));
     let replies: Vec<Result<LedgerReply, Failure>> = match replies {
         Ok(replies) => replies.into_iter().map(Ok).collect(),
@@ -230,17 +250,17 @@ fn split(reply: Reply, index: u64, counts: &[usize]) -> Result<Vec<LedgerReply>,
         ReplyBody::Single(Err(refusal)) => return Err(refusal.into()),
         other => return Err(unexpected(&other)),
     };
+
     if let [_] = counts {
         return Ok(vec![LedgerReply { answers, index, at, first }]);
     }
+
     let mut answers = answers.into_iter();
-    let reply_for = |count: &usize| LedgerReply {
-        answers: answers.by_ref().take(*count).collect(),
-        index,
-        at,
-        first,
-    };
-    Ok(counts.iter().map(reply_for).collect())
+    let replies = counts.iter().map(|&count| {
+        let answers = answers.by_ref().take(count).collect();
+        LedgerReply { answers, index, at, first }
+    });
+    Ok(replies.collect())
 }
 
 #[cfg(test)]

@@ -40,14 +40,15 @@ impl CreditStatusUpdater {
         let Ok(number) = u16::try_from(share.share) else { return Ok(None) };
         let packet = share.packet;
         let shard = &self.shard;
-        match shard.read_local(|state| read::credit(state.rows, packet, number))? {
-            None => {
-                let read =
-                    shard.read_linearizable(|state| read::credit(state.rows, packet, number));
-                shard.unless_stalled(read).await
-            }
-            local_result => Ok(local_result),
+
+        let local = shard.read_local(|state| read::credit(state.rows, packet, number))?;
+        if local.is_some() {
+            return Ok(local);
         }
+
+        // This replica may not have applied the claim yet.
+        let read = shard.read_linearizable(|state| read::credit(state.rows, packet, number));
+        shard.unless_stalled(read).await
     }
 
     /// Marks a credit as booked, in the background. If too many updates are waiting, this one is
@@ -80,10 +81,12 @@ impl CreditStatusUpdater {
     }
 }
 
+/// Proposes the background updates, with a limit on how many are in flight.
 async fn run(shard: Arc<PacketShard>, mut updates: mpsc::Receiver<Command>) {
     let in_flight = Arc::new(Semaphore::new(MAX_STATUS_UPDATES_IN_FLIGHT));
     while let Some(command) = updates.recv().await {
         let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return };
+
         let shard = Arc::clone(&shard);
         tercet_runtime::spawn(async move {
             if let Err(failure) = update(&shard, Urgency::Deferred, command).await {

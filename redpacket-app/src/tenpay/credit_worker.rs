@@ -34,6 +34,7 @@ use crate::tenpay::ledger_writer::{Booking, LedgerWriter};
 use crate::tenpay::pending_credits::PendingCredits;
 use crate::tenpay::suspense::SuspendedCredits;
 
+/// Books the queued credits of one set.
 pub(crate) struct CreditWorker {
     ledger_writer: LedgerWriter,
     credit_status: CreditStatusUpdater,
@@ -56,7 +57,7 @@ impl CreditWorker {
 
     /// Processes one message. After an error the queue delivers the message again.
     pub(crate) async fn handle(self: Arc<Self>, delivery: Delivery) -> Result<(), Failure> {
-        // In a peak the node's time is for the opens. The backlog drains afterwards.
+        // Under overload, opens have priority. The backlog drains afterwards.
         let now_ms = tercet_replica::system_wall_nanos() / 1_000_000;
         let age = Duration::from_millis(now_ms.saturating_sub(delivery.message.enqueued_ms));
         self.load.wait_for_spare_time(MAX_PEAK_PAUSE.saturating_sub(age)).await;
@@ -73,35 +74,44 @@ impl CreditWorker {
 
     async fn book_share(&self, share: ShareId) -> Result<(), Failure> {
         let Some((credit, state)) = self.credit_status.find(share).await? else {
-            let (packet, share) = (share.packet.bits(), share.share);
-            tracing::warn!(packet, share, "dropped a credit without a claim");
+            tracing::warn!(
+                packet = share.packet.bits(),
+                share = share.share,
+                "dropped a credit without a claim"
+            );
             return Ok(());
         };
-        if state.is_credited() { Ok(()) } else { self.book(&credit).await }
+
+        if state.is_credited() {
+            return Ok(());
+        }
+        self.book(&credit).await
     }
 
     /// Books the credit of a claim, and marks the claim. An error means that it should be retried.
     pub(crate) async fn book(&self, credit: &Credit) -> Result<(), Failure> {
-        let (packet, share) = (credit.packet.bits(), credit.share);
-        match self.ledger_writer.credit(credit, WORKER_CREDIT_TIMEOUT).await {
-            Ok(Booking::Sent { index })
-                if !self
-                    .ledger_writer
-                    .wait_delivered(credit, index, WORKER_DELIVERY_TIMEOUT)
-                    .await =>
-            {
-                Err(Failure::NotApplied("the credit is in transit to another set".to_owned()))
-            }
-            Ok(Booking::Settled | Booking::Suspended | Booking::Sent { .. }) => {
-                self.credit_status.mark_credited(credit).await
-            }
+        let booking = match self.ledger_writer.credit(credit, WORKER_CREDIT_TIMEOUT).await {
+            Ok(booking) => booking,
             Err(failure) => {
                 if matches!(failure, Failure::Refused(_)) {
-                    tracing::error!(packet, share, %failure, "the ledger refuses a credit");
+                    let packet = credit.packet.bits();
+                    tracing::error!(packet, share = credit.share, %failure, "the ledger refuses a credit");
                 }
                 self.pending.add_to_index(credit).await;
-                Err(failure)
+                return Err(failure);
             }
+        };
+
+        let is_delivered = match booking {
+            Booking::Settled | Booking::Suspended => true,
+            Booking::Sent { index } => {
+                self.ledger_writer.wait_delivered(credit, index, WORKER_DELIVERY_TIMEOUT).await
+            }
+        };
+        if !is_delivered {
+            return Err(Failure::NotApplied("the credit is in transit to another set".to_owned()));
         }
+
+        self.credit_status.mark_credited(credit).await
     }
 }

@@ -38,11 +38,13 @@ impl JournalCursor {
         limit: usize,
     ) -> Result<(JournalPage, JournalNumber), Failure> {
         self.wait_for_posting().await?;
+
         let next = self.next;
         let (page, journal_end) = self.shard.read_local(|state| {
             let page = LedgerView::over(state.rows).journal(next, limit);
             page.map(|page| (page, state.machine.journal_end().0))
         })?;
+
         if let Some((number, _)) = page.entries.last() {
             self.next = number.next();
         }
@@ -56,6 +58,7 @@ impl JournalCursor {
             if self.shard.read_machine(|state| state.machine.journal_end().0)? >= self.next {
                 return Ok(());
             }
+
             tokio::select! {
                 Ok(()) = self.applied.changed() => {}
                 () = self.shard.raft.wait_closed() => {
@@ -74,6 +77,7 @@ pub(crate) async fn next_statement_lines(
     cursor: &mut JournalCursor,
 ) -> Result<StatementPage, Failure> {
     cursor.wait_for_posting().await?;
+
     let query = StatementQuery {
         order: StatementOrder::OldestFirst,
         cursor: Some(cursor.next),
@@ -84,6 +88,7 @@ pub(crate) async fn next_statement_lines(
         let page = LedgerView::over(state.rows).statement(account, &query);
         page.map(|page| (page, state.machine.journal_end().0))
     })?;
+
     cursor.next = page.next.unwrap_or_else(|| journal_end.next());
     Ok(page)
 }

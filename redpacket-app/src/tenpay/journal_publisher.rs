@@ -43,6 +43,7 @@ impl JournalPublisher {
         let mut applied = self.shard.raft.applied_index();
         let mut has_failed = false;
         let mut has_topic = false;
+
         loop {
             tokio::select! {
                 // After a failure, wait for the full retry delay even if new postings arrive.
@@ -50,6 +51,7 @@ impl JournalPublisher {
                 () = tokio::time::sleep(JOURNAL_RETRY_AFTER), if has_failed => {}
                 _ = stop.wait_for(|stopped| *stopped) => return,
             }
+
             has_failed = false;
             while self.shard.raft.is_active_leader() && !*stop.borrow() {
                 if !has_topic {
@@ -72,24 +74,26 @@ impl JournalPublisher {
 
     /// Publishes the next messages. Returns false if there are none.
     async fn publish_next(&self) -> Result<bool, Failure> {
-        let read = self.shard.read_local(|state| {
-            let (published, journal_end) =
-                (state.machine.published(), state.machine.journal_end().0);
-            next_pages(&LedgerView::over(state.rows), published, journal_end)
-        });
-        let (pages, journal_end) = read?;
+        let (pages, journal_end) = self.shard.read_local(|state| {
+            let (journal_end, _) = state.machine.journal_end();
+            let view = LedgerView::over(state.rows);
+            let pages = next_pages(&view, state.machine.published(), journal_end)?;
+            Ok::<_, LoadError>((pages, journal_end))
+        })?;
         let Some((page_end, _)) = pages.last().and_then(|page| page.entries.last()) else {
             return Ok(false);
         };
+
         let bodies = pages.iter().map(|page| (self.encode)(page, journal_end)).collect();
         let key = routing_key(self.shard.raft.id().0);
         self.queues.publish(&self.topic, &key, bodies).await?;
+
         // Once the publisher has caught up, storing the position is not urgent, so it can share a
         // log entry with a later command.
         let urgency = if *page_end == journal_end { Urgency::Background } else { Urgency::Awaited };
         let command = Command::Published(*page_end);
-        let stored = self.shard.propose_with(urgency, &command, COMMAND_TIMEOUT).await;
-        stored.map(|_| true)
+        self.shard.propose_with(urgency, &command, COMMAND_TIMEOUT).await?;
+        Ok(true)
     }
 }
 
@@ -98,19 +102,20 @@ fn routing_key(shard: u32) -> String {
     format!("journal.{shard}")
 }
 
-/// Reads the postings after `published`, one page for each message. Also returns `journal_end`, the
-/// number of the last posting in the journal.
+/// Reads the postings after `published`, one page for each message. `journal_end` is the number of
+/// the last posting in the journal.
 fn next_pages(
     view: &LedgerView<'_>,
     published: JournalNumber,
     journal_end: JournalNumber,
-) -> Result<(Vec<JournalPage>, JournalNumber), LoadError> {
-    let (mut pages, mut position) = (Vec::new(), published);
+) -> Result<Vec<JournalPage>, LoadError> {
+    let mut pages = Vec::new();
+    let mut position = published;
     while position < journal_end && pages.len() < MAX_JOURNAL_MESSAGES {
         let page = view.journal(position.next(), JOURNAL_MESSAGE_POSTINGS)?;
         let Some((page_end, _)) = page.entries.last() else { break };
         position = *page_end;
         pages.push(page);
     }
-    Ok((pages, journal_end))
+    Ok(pages)
 }

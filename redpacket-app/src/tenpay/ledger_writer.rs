@@ -19,8 +19,7 @@ use redpacket_ledger::{
     BatchItem, CreditShare, Effect, IdempotencyKey, LedgerView, Money, Obstacle, Operation,
     RefundPacket, ShareId,
 };
-use redpacket_packets::{Credit, Refund};
-use redpacket_packets::{PacketId, SetId};
+use redpacket_packets::{Credit, PacketId, Refund, SetId};
 use tercet_machine::{LoadError, RowSource};
 use tercet_proto::traces;
 use tokio::time::Instant;
@@ -30,8 +29,7 @@ use crate::ids::ledger_share;
 use crate::limits::{COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT};
 use crate::sets::SetShards;
 use crate::tenpay::batcher::{LedgerBatcher, LedgerReply};
-use crate::tenpay::settlement::CreditStatus;
-use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
+use crate::tenpay::settlement::{CreditStatus, SettlementState, wait_for_settlement};
 use crate::tenpay::suspense;
 
 /// Whether an operation begins something. The others finish or undo what has begun, or protect an
@@ -90,14 +88,17 @@ impl LedgerWriter {
         credit: &Credit,
         timeout: Duration,
     ) -> Result<Booking, Failure> {
-        // While the user's set is down, workers see each of its credits again and again.
+        // While the user's set is down, workers retry each of its credits many times. One that is
+        // already in the outbox needs no further log entry.
         if self.is_background && credit.user.set() != self.shards.id {
-            let (shard, key) = (&self.shards.ledger, IdempotencyKey::Credit(ledger_share(credit)));
+            let shard = &self.shards.ledger;
+            let key = IdempotencyKey::Credit(ledger_share(credit));
             let stored = shard.read_local(|state| LedgerView::over(state.rows).transfer(key))?;
             if stored.is_some_and(|stored| matches!(stored.effect, Effect::Sent(_))) {
                 return Ok(Booking::Sent { index: *shard.raft.applied_index().borrow() });
             }
         }
+
         let operation = CreditShare {
             share: ledger_share(credit),
             payer: credit.payer,
@@ -108,6 +109,7 @@ impl LedgerWriter {
         let items = vec![BatchItem::single(Operation::CreditShare(operation))];
         let span = tercet_proto::child_span!("tenpay.book");
         let reply = traces::run(span, self.execute_batch(items, timeout)).await?;
+
         match reply.single()? {
             Effect::Booked(_) => Ok(Booking::Settled),
             Effect::Sent(_) => Ok(Booking::Sent { index: reply.index }),
@@ -121,7 +123,8 @@ impl LedgerWriter {
         self.batcher.waiting_for() >= IMMEDIATE_CREDIT_TIMEOUT
     }
 
-    /// Waits until the user's set has a credit that was [`Booking::Sent`].
+    /// Waits until the user's set has a credit that was [`Booking::Sent`]. Returns false if it is
+    /// still in transit after `max_wait`.
     pub(crate) async fn wait_delivered(
         &self,
         credit: &Credit,
@@ -132,17 +135,24 @@ impl LedgerWriter {
         self.shards.ledger.wait_delivered(index, target, max_wait).await
     }
 
-    /// Waits until a share for a user of this set is booked.
+    /// Waits up to `max_wait` until a share for a user of this set is booked. Returns `Waiting` after
+    /// that time, and if the shard cannot be read.
     pub(crate) async fn wait_for_arrival(
         &self,
         packet: PacketId,
         share: u16,
         max_wait: Duration,
     ) -> CreditStatus {
-        let (shard, key) = (&self.shards.ledger, arrival_key(self.shards.id, packet, share));
-        let check = || shard.read_local(|state| credit_status(state.rows, key));
-        let status = wait_for_settlement(shard, Instant::now() + max_wait, check).await;
-        status.ok().flatten().unwrap_or(CreditStatus::Waiting)
+        let shard = &self.shards.ledger;
+        let key = arrival_key(self.shards.id, packet, share);
+
+        let status = wait_for_settlement(shard, Instant::now() + max_wait, || {
+            shard.read_local(|state| credit_status(state.rows, key))
+        });
+        match status.await {
+            Ok(Some(status)) => status,
+            Ok(None) | Err(_) => CreditStatus::Waiting,
+        }
     }
 
     /// Refunds the unclaimed amount of a packet to its payer. Errors: as [`Self::credit`].
@@ -154,13 +164,14 @@ impl LedgerWriter {
             money: Money::cny(refund.fen.0),
             is_undone: refund.is_undone,
         };
+
         match self.execute(Operation::RefundPacket(operation), timeout).await? {
             Effect::Booked(_) => Ok(()),
             other => Err(unexpected(&other)),
         }
     }
 
-    /// Executes one operation.
+    /// Executes one operation. Refuses: as the operation. Errors: as [`Self::execute_batch`].
     pub(crate) async fn execute(
         &self,
         operation: Operation,
@@ -179,8 +190,8 @@ impl LedgerWriter {
         if effect == expected { Ok(()) } else { Err(unexpected(&effect)) }
     }
 
-    /// Executes operations. Refuses: as [`BatchItem::check_sizes`]. Errors: also `NotApplied` for
-    /// new business while disks are nearly full.
+    /// Executes operations. Refuses: as [`BatchItem::check_sizes`]. Errors: `Unknown` if they may have
+    /// been executed; otherwise `NotApplied`, also for new business while disks are nearly full.
     pub(crate) async fn execute_batch(
         &self,
         items: Vec<BatchItem>,
@@ -191,6 +202,7 @@ impl LedgerWriter {
         if items.iter().any(|item| is_new_business(&item.operation)) {
             shard.raft.check_disk_space()?;
         }
+
         let execution = self.batcher.execute(items, timeout);
         if self.is_background { shard.unless_stalled(execution).await } else { execution.await }
     }

@@ -4,24 +4,21 @@
 //! spend a share at once, even while its credit waits in the queue. In a peak nothing is indexed, and a
 //! share can be spent only when it has arrived.
 //!
-//! The index holds no money: each credit is paid once, from the packet's escrow. The index may also
+//! The index contains no money: each credit is paid once, from the packet's escrow. The index may also
 //! be wrong: after a recovery from the loss of a majority of nodes, it can name a claim that no
 //! longer exists. So the packet's set books a credit from its *claim*, the record of the open.
 
 use std::sync::Arc;
 
 use futures::StreamExt as _;
-use redpacket_ledger::ShareId;
 use redpacket_ledger::{
     AccountId, AccountKey, AddPendingCredit, BatchItem, LedgerView, Money, Operation,
-    PasswordAttempt, PendingCreditKey,
+    PasswordAttempt, PendingCreditKey, ShareId,
 };
-use redpacket_packets::Credit;
-use redpacket_packets::Refusal;
+use redpacket_packets::{Credit, Refusal};
 use tokio::time::{Instant, timeout};
 
-use crate::failure;
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 use crate::ids::ledger_share;
 use crate::limits::{
     COMMAND_TIMEOUT, MAX_CREDITS_PER_PAYMENT, PENDING_CREDITS_TIMEOUT, PENDING_INDEX_TIMEOUT,
@@ -40,8 +37,11 @@ const MAX_CREDITS_IN_FLIGHT: usize = MAX_CREDITS_PER_PAYMENT / 8;
 /// has another user or amount.
 #[derive(bilrost::Message)]
 pub(crate) struct BookCredit {
+    #[bilrost(1)]
     share: ShareId,
+    #[bilrost(2)]
     account: AccountId,
+    #[bilrost(3)]
     money: Money,
 }
 
@@ -51,11 +51,13 @@ impl SetCall for BookCredit {
     const UNKNOWN_SET: failure::Refusal = failure::Refusal::Packets(Refusal::ClaimUnknown);
 
     async fn run(self, tenpay: &Tenpay) -> Result<(), Failure> {
-        let is_same = |credit: &Credit| {
-            (credit.user.account(), Money::cny(credit.fen.0)) == (self.account, self.money)
+        let Some((credit, _)) = tenpay.credit_status.find(self.share).await? else {
+            return Err(Refusal::ClaimUnknown.into());
         };
-        let credit = tenpay.credit_status.find(self.share).await?.map(|(credit, _)| credit);
-        let credit = credit.filter(is_same).ok_or(Refusal::ClaimUnknown)?;
+        if credit.user.account() != self.account || Money::cny(credit.fen.0) != self.money {
+            return Err(Refusal::ClaimUnknown.into());
+        }
+
         tenpay.ledger_writer.credit(&credit, PENDING_CREDITS_TIMEOUT).await.map(drop)
     }
 }
@@ -73,14 +75,17 @@ impl PendingCredits {
     }
 
     /// Adds a credit to its account's index, on a best-effort basis. The ledger ignores a credit
-    /// that was booked meanwhile. A credit for another set is left to that set.
+    /// that was booked meanwhile. A credit for a user of another set is indexed by that set.
     pub(crate) async fn add_to_index(&self, credit: &Credit) {
         if credit.user.set() != self.shards.id {
             return;
         }
-        let (account, source) = (credit.user.account(), credit.packet.set().ledger_shard());
+
+        let account = credit.user.account();
+        let source = credit.packet.set().ledger_shard();
         let key = PendingCreditKey { account, source, share: ledger_share(credit) };
         let addition = AddPendingCredit { key, money: Money::cny(credit.fen.0) };
+
         let operation = Operation::AddPendingCredit(addition);
         if let Err(failure) = self.ledger_writer.execute(operation, PENDING_INDEX_TIMEOUT).await {
             tracing::debug!(%failure, "a pending credit is not indexed yet");
@@ -101,6 +106,7 @@ impl PendingCredits {
                 .ledger
                 .read_linearizable(|state| LedgerView::over(state.rows).pending_credits(account));
             let oldest = read.await?.into_iter().take(MAX_CREDITS_PER_PAYMENT);
+
             let mut credits = futures::stream::iter(oldest)
                 .map(|(key, credit)| self.book(key, credit.money))
                 .buffer_unordered(MAX_CREDITS_IN_FLIGHT);
@@ -111,6 +117,7 @@ impl PendingCredits {
             }
             Ok(())
         };
+
         match timeout(PENDING_CREDITS_TIMEOUT, settling).await {
             Ok(Err(failure)) => Err(failure),
             Ok(Ok(())) | Err(_) => Ok(booked_fen),
@@ -125,6 +132,7 @@ impl PendingCredits {
         if view.balance.pending < missing_fen {
             return Ok(());
         }
+
         if self.settle(payer, missing_fen).await? < missing_fen {
             return Err(Failure::NotApplied("the payer's credits are not booked yet".to_owned()));
         }
@@ -146,6 +154,7 @@ impl PendingCredits {
             LedgerView::over(state.rows).account(key)
         });
         let available = read.await?.map_or(0, |account| account.available().0);
+
         let missing_fen = fen.saturating_sub(available);
         if missing_fen > 0 {
             self.settle(payer, missing_fen).await?;
@@ -158,10 +167,11 @@ impl PendingCredits {
     pub(crate) async fn spend(
         &self,
         accounts: &Accounts,
-        spender: (AccountId, i64),
+        payer: AccountId,
+        fen: i64,
         operation: Operation,
     ) -> Result<LedgerReply, Failure> {
-        self.spend_with_password(accounts, spender, None, operation).await
+        self.spend_with_password(accounts, payer, fen, None, operation).await
     }
 
     /// As [`Self::spend`], if the ledger accepts `attempt` in the same log entry. Otherwise the
@@ -169,7 +179,8 @@ impl PendingCredits {
     pub(crate) async fn spend_with_password(
         &self,
         accounts: &Accounts,
-        (payer, fen): (AccountId, i64),
+        payer: AccountId,
+        fen: i64,
         attempt: Option<PasswordAttempt>,
         operation: Operation,
     ) -> Result<LedgerReply, Failure> {
@@ -183,11 +194,15 @@ impl PendingCredits {
         });
         let items = check.into_iter().chain([first_attempt]).collect();
         let mut reply = self.ledger_writer.execute_batch(items, COMMAND_TIMEOUT).await?;
+
+        // Only the last answer, that of the operation, is returned.
         reply.answers.drain(..reply.answers.len().saturating_sub(1));
-        if reply.answers.first() != Some(&Err(redpacket_ledger::Refusal::InsufficientUntilCredited))
-        {
+        let needs_credits = reply.answers.first()
+            == Some(&Err(redpacket_ledger::Refusal::InsufficientUntilCredited));
+        if !needs_credits {
             return Ok(reply);
         }
+
         self.cover(accounts, payer, fen).await?;
         self.ledger_writer.execute_batch(vec![BatchItem::single(operation)], COMMAND_TIMEOUT).await
     }
@@ -197,6 +212,7 @@ impl PendingCredits {
     async fn book(&self, key: PendingCreditKey, money: Money) -> i64 {
         let PendingCreditKey { share, account, .. } = key;
         let packet = share.packet;
+
         match self.shards.sets.call(packet.set(), BookCredit { share, account, money }).await {
             Ok(()) => {
                 let number = u16::try_from(share.share).unwrap_or(0);
@@ -213,8 +229,13 @@ impl PendingCredits {
     }
 
     async fn remove(&self, key: PendingCreditKey) {
-        let (packet, share) = (key.share.packet.bits(), key.share.share);
-        tracing::warn!(packet, share, "a pending credit has no claim: removing it from the index");
+        let ShareId { packet, share } = key.share;
+        tracing::warn!(
+            packet = packet.bits(),
+            share,
+            "a pending credit has no claim: removing it from the index"
+        );
+
         let operation = Operation::RemovePendingCredit(key);
         if let Err(failure) = self.ledger_writer.execute(operation, PENDING_INDEX_TIMEOUT).await {
             tracing::debug!(%failure, "cannot remove a pending credit from the index");

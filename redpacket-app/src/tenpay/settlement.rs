@@ -10,8 +10,7 @@ use std::time::Duration;
 use redpacket_ledger::{Effect, IdempotencyKey, LedgerView, TransferId};
 use redpacket_packets::SetId;
 use tercet_machine::{LoadError, ShardId};
-use tokio::time::timeout;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::failure::Failure;
 use crate::limits::SETTLEMENT_TIMEOUT;
@@ -66,27 +65,32 @@ pub(crate) async fn wait_for_settlement<T>(
         if let Some(result) = check()? {
             return Ok(Some(result));
         }
-        if Instant::now() >= deadline
-            || !matches!(timeout_at(deadline, applied.changed()).await, Ok(Ok(())))
-        {
+
+        if Instant::now() >= deadline {
             return Ok(None);
         }
+        let Ok(Ok(())) = timeout_at(deadline, applied.changed()).await else { return Ok(None) };
     }
 }
 
 /// Waits in the target's set until a transfer from the shard `source` is there.
 #[derive(bilrost::Message)]
 pub(crate) struct AwaitTransfer {
+    #[bilrost(1)]
     source: ShardId,
+    #[bilrost(2)]
     id: TransferId,
+    #[bilrost(3)]
     max_wait_ms: u64,
 }
 
 /// What the target's set has done with a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct Arrival {
+    #[bilrost(1)]
     pub(crate) state: SettlementState,
     /// Whether the money was sent back.
+    #[bilrost(2)]
     pub(crate) is_returned: bool,
 }
 
@@ -99,10 +103,11 @@ impl SetCall for AwaitTransfer {
     type Reply = Arrival;
 
     async fn run(self, shards: &SetShards) -> Result<Arrival, Failure> {
-        let (shard, key) = (&shards.ledger, IdempotencyKey::IncomingTransfer(self.source, self.id));
-        let deadline =
-            Instant::now() + Duration::from_millis(self.max_wait_ms).min(SETTLEMENT_TIMEOUT);
-        let check = || {
+        let shard = &shards.ledger;
+        let key = IdempotencyKey::IncomingTransfer(self.source, self.id);
+        let max_wait = Duration::from_millis(self.max_wait_ms).min(SETTLEMENT_TIMEOUT);
+
+        let arrival = wait_for_settlement(shard, Instant::now() + max_wait, || {
             shard.read_local(|state| {
                 let stored = LedgerView::over(state.rows).transfer(key)?;
                 let is_returned =
@@ -110,8 +115,8 @@ impl SetCall for AwaitTransfer {
                 let state = settlement_state(state.rows, key)?;
                 Ok::<_, LoadError>(state.map(|state| Arrival { state, is_returned }))
             })
-        };
-        Ok(wait_for_settlement(shard, deadline, check).await?.unwrap_or(Arrival::IN_TRANSIT))
+        });
+        Ok(arrival.await?.unwrap_or(Arrival::IN_TRANSIT))
     }
 }
 
@@ -125,6 +130,9 @@ pub(crate) async fn await_transfer(
 ) -> Arrival {
     let max_wait_ms = u64::try_from(max_wait.as_millis()).unwrap_or(u64::MAX);
     let call = AwaitTransfer { source: shards.id.ledger_shard(), id, max_wait_ms };
-    let arrival = timeout(SETTLEMENT_TIMEOUT, shards.sets.call(target, call)).await;
-    arrival.ok().and_then(Result::ok).unwrap_or(Arrival::IN_TRANSIT)
+
+    match timeout(SETTLEMENT_TIMEOUT, shards.sets.call(target, call)).await {
+        Ok(Ok(arrival)) => arrival,
+        Ok(Err(_)) | Err(_) => Arrival::IN_TRANSIT,
+    }
 }

@@ -8,8 +8,7 @@ use redpacket_ledger::{
     AccountKey, EntryKind, IdempotencyKey, JournalNumber, LedgerView, OrderId, StatementLine,
     TransferId,
 };
-use redpacket_packets::{Packet, SetId};
-use redpacket_packets::{PacketId, credit_id, read, refund_id};
+use redpacket_packets::{Packet, PacketId, SetId, credit_id, read, refund_id};
 use tokio::time::timeout;
 
 use crate::failure::Failure;
@@ -19,15 +18,21 @@ use crate::sets::{SetCall, SetShards};
 /// The subject of a line. Fields that do not apply are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct LineSubject {
+    #[bilrost(1)]
     pub(crate) packet: Option<PacketId>,
+    #[bilrost(2)]
     pub(crate) order: Option<OrderId>,
     /// The merchant's order number.
+    #[bilrost(3)]
     pub(crate) order_number: String,
     /// The greeting of the packet, or the subject of the order.
+    #[bilrost(4)]
     pub(crate) title: String,
     /// The name of the packet's sender.
+    #[bilrost(5)]
     pub(crate) sender_name: String,
     /// The name of the order's merchant.
+    #[bilrost(6)]
     pub(crate) merchant_name: String,
 }
 
@@ -69,21 +74,16 @@ pub(crate) async fn subjects_of(
 ) -> Result<Vec<LineSubject>, Failure> {
     let mut subjects =
         lines.iter().map(|line| subject_of(shards, line)).collect::<Result<Vec<_>, _>>()?;
-    let mut foreign: BTreeMap<SetId, Vec<OrderId>> = BTreeMap::new();
-    for order in lines.iter().filter_map(order_of) {
-        foreign.entry(SetId::of(order.0)).or_default().push(order);
+
+    for found in subjects_in_other_sets(shards, lines).await.flat_map(|reply| reply.subjects) {
+        for subject in &mut subjects {
+            if subject.packet.is_none() && subject.order == found.order {
+                subject.clone_from(&found);
+            }
+        }
     }
-    foreign.remove(&shards.id);
-    let calls = foreign.into_iter().map(|(set, orders)| {
-        timeout(ORDER_SUBJECT_TIMEOUT, shards.sets.call(set, GetOrderSubjects { orders }))
-    });
-    for found in
-        join_all(calls).await.into_iter().flatten().flatten().flat_map(|reply| reply.subjects)
-    {
-        let of_order =
-            |subject: &&mut LineSubject| subject.packet.is_none() && subject.order == found.order;
-        subjects.iter_mut().filter(of_order).for_each(|subject| subject.clone_from(&found));
-    }
+
+    // If no order was found for a reversal, its memo may not be an order id at all.
     for (subject, line) in subjects.iter_mut().zip(lines) {
         if line.kind == EntryKind::Reversal && subject.order_number.is_empty() {
             *subject = LineSubject::default();
@@ -92,21 +92,40 @@ pub(crate) async fn subjects_of(
     Ok(subjects)
 }
 
+/// Asks the other sets for the orders that `lines` mention. Returns the replies that arrive in time.
+async fn subjects_in_other_sets(
+    shards: &SetShards,
+    lines: &[StatementLine],
+) -> impl Iterator<Item = OrderSubjects> + use<> {
+    let mut orders_by_set: BTreeMap<SetId, Vec<OrderId>> = BTreeMap::new();
+    for order in lines.iter().filter_map(order_of) {
+        orders_by_set.entry(SetId::of(order.0)).or_default().push(order);
+    }
+    orders_by_set.remove(&shards.id);
+
+    let calls = orders_by_set.into_iter().map(|(set, orders)| {
+        timeout(ORDER_SUBJECT_TIMEOUT, shards.sets.call(set, GetOrderSubjects { orders }))
+    });
+    join_all(calls).await.into_iter().filter_map(|reply| reply.ok()?.ok())
+}
+
 /// The order that a line may be about. A reversal keeps the memo of its transfer, which is an order id only
 /// if that was a payment.
 fn order_of(line: &StatementLine) -> Option<OrderId> {
     let may_have_order = matches!(line.kind, EntryKind::Payment | EntryKind::Reversal);
-    (may_have_order && line.entry.memo != 0).then_some(OrderId(line.entry.memo))
+    if may_have_order && line.entry.memo != 0 { Some(OrderId(line.entry.memo)) } else { None }
 }
 
 /// Looks up orders of the set's merchants.
 #[derive(bilrost::Message)]
 pub(crate) struct GetOrderSubjects {
+    #[bilrost(1)]
     orders: Vec<OrderId>,
 }
 
 #[derive(bilrost::Message)]
 pub(crate) struct OrderSubjects {
+    #[bilrost(1)]
     subjects: Vec<LineSubject>,
 }
 
@@ -125,6 +144,7 @@ pub(crate) fn subject_of(shards: &SetShards, line: &StatementLine) -> Result<Lin
     if let Some(order) = order_of(line) {
         return order_subject(shards, order);
     }
+
     let packet = match (original_key(shards, line)?, line.entry.credit) {
         (IdempotencyKey::Order(_), AccountKey::Escrow(packet))
         | (IdempotencyKey::Refund(packet), _) => packet,
@@ -133,6 +153,7 @@ pub(crate) fn subject_of(shards: &SetShards, line: &StatementLine) -> Result<Lin
         }
         _ => return Ok(LineSubject::default()),
     };
+
     shards.packets.read_local(|state| {
         let Some(Packet { terms, sender_name, .. }) =
             read::packet_in(state.rows, shards.id, packet)?
@@ -163,24 +184,26 @@ fn original_key(shards: &SetShards, line: &StatementLine) -> Result<IdempotencyK
 
     shards.ledger.read_local(|state| {
         let view = LedgerView::over(state.rows);
-        // The packet is no business of an account that it was not for.
+        // An account to which the money was redirected must not learn about the packet.
         if view.redirection(number)?.is_some() {
             return Ok(entry.key);
         }
-        view.journal_entry(number).map(|original| original.map_or(entry.key, |it| it.key))
+        view.journal_entry(number)
+            .map(|original| original.map_or(entry.key, |original| original.key))
     })
 }
 
 fn order_subject(shards: &SetShards, order: OrderId) -> Result<LineSubject, Failure> {
     let mut subject = LineSubject { order: Some(order), ..LineSubject::default() };
-    if let Some(row) =
-        shards.ledger.read_local(|state| LedgerView::over(state.rows).order(order))?
-    {
-        subject.order_number = String::from_utf8_lossy(&row.number).into_owned();
-        subject.title = String::from_utf8_lossy(&row.subject).into_owned();
-        let merchant =
-            shards.ledger.read_local(|state| LedgerView::over(state.rows).merchant(row.merchant));
-        subject.merchant_name = merchant?.name;
-    }
+    let ledger = &shards.ledger;
+    let Some(row) = ledger.read_local(|state| LedgerView::over(state.rows).order(order))? else {
+        return Ok(subject);
+    };
+
+    let merchant =
+        ledger.read_local(|state| LedgerView::over(state.rows).merchant(row.merchant))?;
+    subject.order_number = String::from_utf8_lossy(&row.number).into_owned();
+    subject.title = String::from_utf8_lossy(&row.subject).into_owned();
+    subject.merchant_name = merchant.name;
     Ok(subject)
 }

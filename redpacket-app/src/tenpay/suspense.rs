@@ -36,7 +36,7 @@ pub(crate) struct SuspendedCredits {
     undeliverable: AtomicU64,
 }
 
-/// One pass over all items. New items come last, so it goes on with them.
+/// One pass over all items. New items have the highest numbers, so the same pass also finds them.
 struct Scan {
     began: Instant,
     last: JournalNumber,
@@ -102,7 +102,7 @@ impl SuspendedCredits {
             sleep(SWEEP_EVERY).await;
 
             let count = self.shard.raft.with_machine(|ledger| ledger.counts().suspense_items);
-            let has_work = self.shard.raft.is_active_leader() && count.is_ok_and(|it| it > 0);
+            let has_work = self.shard.raft.is_active_leader() && count.is_ok_and(|count| count > 0);
             if !has_work || scan.began.elapsed() >= SUSPENSE_SCAN_EVERY {
                 scan = Scan::new();
             }
@@ -141,6 +141,7 @@ impl SuspendedCredits {
     }
 }
 
+/// Reads an item, with the reason why its account cannot take it now, if there is one.
 pub(super) fn read_item(
     rows: &dyn RowSource,
     number: JournalNumber,
@@ -150,6 +151,7 @@ pub(super) fn read_item(
     Ok(Some((item, view.obstacle(&item)?)))
 }
 
+/// The numbers of the next items after `after`, each with its obstacle.
 fn read_page(
     rows: &dyn RowSource,
     after: JournalNumber,

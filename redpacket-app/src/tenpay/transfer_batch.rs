@@ -39,35 +39,43 @@ pub(crate) async fn book_transfers(
     if transfers.is_empty() || transfers.len() > MAX_BATCH_ITEMS {
         return Err(RequestError::BadField.into());
     }
+
+    // `order` has the set of each transfer, so that the results can be put back in order.
     let mut batches: BTreeMap<SetId, Vec<LinkedTransfer>> = BTreeMap::new();
-    let (mut order, mut open_chain) = (Vec::with_capacity(transfers.len()), None);
+    let mut order = Vec::with_capacity(transfers.len());
+    let mut open_chain = None;
     for (is_linked, transfer) in transfers {
         let set = SetId::of(transfer.debit.0);
         if open_chain.is_some_and(|chain_set| chain_set != set) {
             return Err(RequestError::BadField.into());
         }
-        open_chain = is_linked.then_some(set);
+        open_chain = if is_linked { Some(set) } else { None };
         order.push(set);
         batches.entry(set).or_default().push((is_linked, transfer));
     }
+
+    // Sets are numbered without gaps, so all exist if the last one does.
     if let Some(last) = batches.keys().next_back()
         && !sets.exists(*last).await?
     {
         return Err(RequestError::SetUnknown.into());
     }
+
     let is_split = batches.len() > 1;
     let calls = batches.into_iter().map(|(set, transfers)| async move {
         (set, sets.call(set, BookTransfers { transfers }).await)
     });
     let mut answers = BTreeMap::new();
     for (set, reply) in futures::future::join_all(calls).await {
-        // Other sets may have booked their transfers, so the outcome of the batch is unknown.
-        let reply =
-            reply.map_err(
-                |failure| if is_split { Failure::Unknown(failure.to_string()) } else { failure },
-            );
-        answers.insert(set, reply?.results.into_iter());
+        let reply = match reply {
+            Ok(reply) => reply,
+            // Other sets may have booked their transfers, so the outcome of the batch is unknown.
+            Err(failure) if is_split => return Err(Failure::Unknown(failure.to_string())),
+            Err(failure) => return Err(failure),
+        };
+        answers.insert(set, reply.results.into_iter());
     }
+
     let results = order.iter().map(|set| answers.get_mut(set)?.next()?.into_timed());
     results.collect::<Option<_>>().ok_or_else(|| {
         Failure::Unknown("the ledger's reply lacks the result of a transfer".to_owned())
@@ -77,25 +85,40 @@ pub(crate) async fn book_transfers(
 /// Books the transfers whose debit accounts are in one set.
 #[derive(bilrost::Message)]
 pub(crate) struct BookTransfers {
+    #[bilrost(1)]
     transfers: Vec<LinkedTransfer>,
 }
 
 #[derive(bilrost::Message)]
 pub(crate) struct TransferResults {
+    #[bilrost(1)]
     results: Vec<TransferResult>,
 }
 
 /// A [`TimedResult`] in a message.
 #[derive(bilrost::Message)]
 struct TransferResult {
+    #[bilrost(1)]
     effect: Option<Effect>,
+    #[bilrost(2)]
     refusal: Option<Refusal>,
+    #[bilrost(3)]
     at: Option<TimestampMs>,
 }
 
 impl TransferResult {
+    fn from_timed((answer, at): TimedResult) -> Self {
+        Self { effect: answer.ok(), refusal: answer.err(), at }
+    }
+
+    /// Returns `None` if the message has neither an effect nor a refusal.
     fn into_timed(self) -> Option<TimedResult> {
-        Some((self.effect.map(Ok).or(self.refusal.map(Err))?, self.at))
+        let answer = match (self.effect, self.refusal) {
+            (Some(effect), _) => Ok(effect),
+            (None, Some(refusal)) => Err(refusal),
+            (None, None) => return None,
+        };
+        Some((answer, self.at))
     }
 }
 
@@ -108,12 +131,9 @@ impl SetCall for BookTransfers {
         if answers.iter().any(is_underfunded) {
             retry_underfunded(tenpay, &self.transfers, &mut answers).await.map_err(after_commit)?;
         }
-        let result = |(answer, at): TimedResult| TransferResult {
-            effect: answer.ok(),
-            refusal: answer.err(),
-            at,
-        };
-        Ok(TransferResults { results: answers.into_iter().map(result).collect() })
+
+        let results = answers.into_iter().map(TransferResult::from_timed).collect();
+        Ok(TransferResults { results })
     }
 }
 
@@ -122,6 +142,7 @@ pub(crate) async fn transfer_operation(
     shards: &SetShards,
     transfer: Transfer,
 ) -> Result<Operation, Failure> {
+    // This brings the number of sets up to date if the credit account needs it.
     shards.sets.exists(SetId::of(transfer.credit.0)).await?;
     Ok(operation_among(shards.id, shards.sets.count(), transfer))
 }
@@ -151,25 +172,28 @@ async fn execute(
     attempt: BatchAttempt,
 ) -> Result<Vec<TimedResult>, Failure> {
     let SetShards { id, sets, .. } = &*tenpay.shards;
+
     // This brings the number of sets up to date if a credit account needs it.
-    sets.exists(
-        transfers.iter().map(|(_, transfer)| SetId::of(transfer.credit.0)).max().unwrap_or(*id),
-    )
-    .await?;
-    let (count, is_first_attempt) = (sets.count(), attempt == BatchAttempt::First);
-    let item = |&(is_linked, transfer): &LinkedTransfer| BatchItem {
-        is_linked,
-        is_first_attempt,
-        operation: operation_among(*id, count, transfer),
-    };
-    let reply = tenpay
-        .ledger_writer
-        .execute_batch(transfers.iter().map(item).collect(), COMMAND_TIMEOUT)
-        .await?;
-    let timed = |answer: &OperationResult| {
-        (*answer, answer.ok().and_then(|effect| reply.booked_at(effect)))
-    };
-    Ok(reply.answers.iter().map(timed).collect())
+    let credit_sets = transfers.iter().map(|(_, transfer)| SetId::of(transfer.credit.0));
+    let last_set = credit_sets.max().unwrap_or(*id);
+    sets.exists(last_set).await?;
+    let set_count = sets.count();
+
+    let items = transfers
+        .iter()
+        .map(|&(is_linked, transfer)| BatchItem {
+            is_linked,
+            is_first_attempt: attempt == BatchAttempt::First,
+            operation: operation_among(*id, set_count, transfer),
+        })
+        .collect();
+    let reply = tenpay.ledger_writer.execute_batch(items, COMMAND_TIMEOUT).await?;
+
+    let results = reply.answers.iter().map(|&answer| {
+        let booked_at = answer.ok().and_then(|effect| reply.booked_at(effect));
+        (answer, booked_at)
+    });
+    Ok(results.collect())
 }
 
 fn is_underfunded((answer, _): &TimedResult) -> bool {
@@ -186,12 +210,14 @@ async fn retry_underfunded(
     let indexes = underfunded_chains(transfers, answers);
     let transfers: Vec<LinkedTransfer> =
         indexes.iter().filter_map(|index| transfers.get(*index)).copied().collect();
+
     let mut owed: BTreeMap<AccountId, i64> = BTreeMap::new();
     for (_, Transfer { debit, money, .. }) in &transfers {
         let owed = owed.entry(*debit).or_default();
         *owed = owed.saturating_add(money.amount.0);
     }
     book_pending(tenpay, owed).await?;
+
     let new_answers = execute(tenpay, &transfers, BatchAttempt::Final).await?;
     for (index, answer) in indexes.into_iter().zip(new_answers) {
         if let Some(slot) = answers.get_mut(index) {
@@ -204,14 +230,18 @@ async fn retry_underfunded(
 /// The indexes of all chains in which a payer has insufficient funds. An unlinked transfer is a
 /// chain of one.
 fn underfunded_chains(transfers: &[LinkedTransfer], answers: &[TimedResult]) -> Vec<usize> {
-    let (mut indexes, mut chain_start, mut has_underfunded) = (Vec::new(), 0, false);
+    let mut indexes = Vec::new();
+    let mut chain_start = 0;
+    let mut has_underfunded = false;
+
     for (index, ((is_linked, _), answer)) in transfers.iter().zip(answers).enumerate() {
         has_underfunded |= is_underfunded(answer);
         if !is_linked {
             if has_underfunded {
                 indexes.extend(chain_start..=index);
             }
-            (chain_start, has_underfunded) = (index + 1, false);
+            chain_start = index + 1;
+            has_underfunded = false;
         }
     }
     indexes
@@ -220,8 +250,10 @@ fn underfunded_chains(transfers: &[LinkedTransfer], answers: &[TimedResult]) -> 
 /// Books pending credits until each payer's balance covers the amount in `owed`. Gives up without
 /// an error after `PENDING_CREDITS_TIMEOUT`.
 async fn book_pending(tenpay: &Tenpay, owed: BTreeMap<AccountId, i64>) -> Result<(), Failure> {
-    let (pending, since) = (&tenpay.pending, Instant::now());
-    let payers = owed.into_iter().map(|(payer, fen)| pending.settle_for_payment(payer, fen, since));
+    let refused_at = Instant::now();
+    let payers = owed
+        .into_iter()
+        .map(|(payer, fen)| tenpay.pending.settle_for_payment(payer, fen, refused_at));
     let booking =
         futures::stream::iter(payers).buffer_unordered(MAX_CONCURRENT_PAYERS).try_collect::<()>();
     timeout(PENDING_CREDITS_TIMEOUT, booking).await.unwrap_or(Ok(()))

@@ -3,9 +3,9 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use tercet_wait::Wait;
 
 use crate::codes::{
     BAD_FIELD, BAD_FORM, BAD_ID, BAD_TOKEN, BODY_TOO_LARGE, CALL_UNKNOWN, LOCKED_OUT, NOT_MEMBER,
@@ -50,10 +50,9 @@ impl Node {
     }
 
     pub(crate) fn wait_until(&self, what: &str, mut condition: impl FnMut() -> bool) {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT);
         while !condition() {
-            assert!(Instant::now() < deadline, "timed out waiting until {what}, at {}", self.http);
-            std::thread::sleep(Duration::from_millis(20));
+            wait.sleep_blocking(format_args!("waiting until {what}, at {}", self.http));
         }
     }
 

@@ -3,7 +3,7 @@
 //! The ledger has two shards, each a shard, and an account's id determines its shard. A hold
 //! reserves money for a transfer; it is later posted (carried out) or voided.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use redpacket_proto::ledger::v1::{
@@ -13,6 +13,7 @@ use redpacket_proto::ledger::v1::{
     TransferState, VoidRequest, WatchAccountRequest, WithdrawRequest,
 };
 use tercet_proto::outcome::{Outcome, outcome_of};
+use tercet_wait::Wait;
 use tonic::transport::Channel;
 
 use crate::codes::{
@@ -52,10 +53,9 @@ async fn balance(ledger_client: &mut LedgerApi, account: u128) -> i64 {
 
 /// Waits until an account has `fen`: transfers between shards take a moment.
 async fn wait_for_balance(ledger_client: &mut LedgerApi, account: u128, fen: i64) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     while balance(ledger_client, account).await != fen {
-        assert!(Instant::now() < deadline, "the money arrives in time");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        wait.sleep("the money arrives in time").await;
     }
 }
 

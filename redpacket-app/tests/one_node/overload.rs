@@ -4,7 +4,7 @@
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -13,6 +13,7 @@ use redpacket_proto::ledger::v1::{AccountKind, OpenAccountRequest};
 use serde_json::json;
 use tercet_proto::limits::MAX_WIRE_BYTES;
 use tercet_proto::outcome::{Hint, Outcome, outcome_of};
+use tercet_wait::Wait;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
@@ -173,12 +174,10 @@ async fn incomplete_requests_use_limited_memory() {
     let mut ledger = LedgerClient::new(channel);
     let open =
         OpenAccountRequest { account: node::id(1), kind: AccountKind::User.into(), currency: 0 };
-    let deadline = Instant::now() + RESPONSE_TIMEOUT;
+    let wait = Wait::up_to(RESPONSE_TIMEOUT);
     while let Err(status) = ledger.open_account(open.clone()).await {
-        assert!(
-            matches!(outcome_of(&status), Outcome::NotApplied(_)) && Instant::now() < deadline,
-            "{status:?}"
-        );
+        assert!(matches!(outcome_of(&status), Outcome::NotApplied(_)), "{status:?}");
+        wait.check(format_args!("{status:?}"));
     }
     while let Some(timed_out) =
         timeout(RESPONSE_TIMEOUT, calls.join_next()).await.expect("every incomplete call times out")

@@ -2,8 +2,6 @@
 //! after a payment was returned. A payment is returned if the payee is in another ledger shard and
 //! that shard refuses it.
 
-use std::time::Instant;
-
 use redpacket_client::Id;
 use redpacket_client::phone::{PhoneClient, PhoneError};
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
@@ -15,6 +13,7 @@ use redpacket_proto::pay::v1::{
     MoneyState, PlaceOrderRequest, RefundOrderRequest, RegisterMerchantRequest,
 };
 use serde_json::json;
+use tercet_wait::Wait;
 use tonic::transport::Channel;
 
 use crate::codes::{
@@ -120,13 +119,13 @@ struct Fixture {
 impl Fixture {
     /// Repeats the payment until its result is final. Returns the error code if it is refused.
     async fn pay(&self) -> Result<(), u16> {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT);
         loop {
             match self.phone.pay(&acting_for(PAYER), self.order, PASSWORD).await {
                 Ok(true) => return Ok(()),
                 Err(PhoneError::Refused { number, .. }) => return Err(number),
                 other => {
-                    assert!(Instant::now() < deadline, "the result is final in time: {other:?}");
+                    wait.check(format_args!("the result is final in time: {other:?}"));
                 }
             }
         }

@@ -4,7 +4,7 @@
 //! Normally workers book such credits from the queue. This node has no queue, so only payments and
 //! repeated opens book them.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use redpacket_client::phone::{Balance, CreditState, Page, PhoneClient};
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
@@ -13,6 +13,7 @@ use redpacket_proto::ledger::v1::{
     RetrySuspenseItemRequest, TransferRequest, WithdrawRequest,
 };
 use tercet_proto::outcome::{Outcome, outcome_of};
+use tercet_wait::Wait;
 use tonic::transport::Channel;
 
 use crate::codes::INSUFFICIENT_FUNDS;
@@ -67,18 +68,15 @@ async fn open_pending_shares(phone: &PhoneClient, users: &[u128]) -> Vec<i64> {
         );
     }
     // Pending credits are indexed asynchronously.
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(POLL_INTERVAL);
     let mut spendable = Vec::new();
     for user in users {
         let expected_pending_fen =
             SHARE_FEN * users.iter().map(|other| i64::from(other == user)).sum::<i64>();
         let mut actual = balance(phone, *user).await;
         while actual.pending_fen != expected_pending_fen {
-            assert!(
-                Instant::now() < deadline,
-                "user {user}: {actual:?}, expected {expected_pending_fen} pending"
-            );
-            tokio::time::sleep(POLL_INTERVAL).await;
+            wait.sleep(format!("user {user}: {actual:?}, expected {expected_pending_fen} pending"))
+                .await;
             actual = balance(phone, *user).await;
         }
         spendable.push(actual.balance_fen + expected_pending_fen);
@@ -178,7 +176,7 @@ pub(crate) async fn wait_for_suspense_item(
     ledger_client: &mut LedgerClient<Channel>,
     account: u128,
 ) -> (u32, u64) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(POLL_INTERVAL);
     loop {
         for shard in [1, 3] {
             let listed = ledger_client
@@ -189,8 +187,7 @@ pub(crate) async fn wait_for_suspense_item(
                 return (shard, credit.number);
             }
         }
-        assert!(Instant::now() < deadline, "the credit is suspended in time");
-        tokio::time::sleep(POLL_INTERVAL).await;
+        wait.sleep("the credit is suspended in time").await;
     }
 }
 
@@ -223,10 +220,9 @@ async fn share_for_a_full_wallet_arrives_by_itself_even_without_a_queue() {
             .restrict_account(max_balance(0))
             .await
             .expect("the maximum balance is removed");
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(POLL_INTERVAL);
         while !is_last_share_arrived(&phone, recipient).await {
-            assert!(Instant::now() < deadline, "user {recipient} has the share in time");
-            tokio::time::sleep(POLL_INTERVAL).await;
+            wait.sleep(format!("user {recipient} has the share in time")).await;
         }
         assert_eq!(
             send_and_open(&phone, order, recipient).await,
@@ -259,13 +255,12 @@ async fn share_that_is_booked_to_another_account_never_shows_as_arrived() {
 
         let session = acting_for(recipient);
         // The list of a user in another set follows a moment later.
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(POLL_INTERVAL);
         let listed = loop {
             match phone.received(&session, Page::default()).await {
                 Ok(page) if !page.received.is_empty() => break page.received,
-                _ => assert!(Instant::now() < deadline, "user {recipient} sees the share in time"),
+                _ => wait.sleep(format!("user {recipient} sees the share in time")).await,
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
         };
         let details = phone.packet(&session, listed[0].packet).await.expect("the details");
         let opened = send_and_open(&phone, order, recipient).await;

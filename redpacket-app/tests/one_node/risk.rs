@@ -2,7 +2,6 @@
 //! the service is unavailable, only small payments go through.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use parking_lot::Mutex;
 use redpacket_client::phone::{MerchantOrderState, PhoneClient, PhoneError, Session};
@@ -11,6 +10,7 @@ use redpacket_proto::pay::v1::risk_server::{Risk, RiskServer};
 use redpacket_proto::pay::v1::{
     AssessReply, AssessRequest, PlaceOrderRequest, RegisterMerchantRequest,
 };
+use tercet_wait::Wait;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -109,13 +109,13 @@ impl Fixture {
     /// Repeats the payment until its result is final, because the risk service may be slow on a
     /// busy machine. Returns the error code if the payment is refused.
     async fn pay(&self, order: &[u8]) -> Result<(), u16> {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT);
         loop {
             match self.try_to_pay(order).await {
                 Ok(true) => return Ok(()),
                 Err(PhoneError::Refused { number, .. }) => return Err(number),
                 other => {
-                    assert!(Instant::now() < deadline, "the result is final in time: {other:?}");
+                    wait.check(format_args!("the result is final in time: {other:?}"));
                 }
             }
         }

@@ -15,11 +15,12 @@
 //! transfers once. Invariant: the derivation never changes.
 
 use sha2::{Digest as _, Sha256};
-use tercet_machine::{DecodeError, Layout, Reader, ShardId, Writer};
+use tercet_machine::{Count as _, DecodeError, Layout, Reader, ShardId, Writer};
 
 /// A set: a ledger shard and a packet shard on the same nodes. Sets are numbered from 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SetId(pub u16);
+
 tercet_machine::newtype!(SetId(u16));
 
 /// The bits of an id after the number of its set.
@@ -48,13 +49,13 @@ impl SetId {
     /// The shard with the set's accounts. Its id is odd.
     #[must_use]
     pub fn ledger_shard(self) -> ShardId {
-        ShardId(u32::from(self.0).saturating_mul(2).saturating_add(1))
+        ShardId(u32::from(self.0).saturating_mul(2).plus(1))
     }
 
     /// The shard with the set's users, chats and packets. Its id is even.
     #[must_use]
     pub fn packet_shard(self) -> ShardId {
-        ShardId(self.ledger_shard().0.saturating_add(1))
+        ShardId(self.ledger_shard().0.plus(1))
     }
 }
 

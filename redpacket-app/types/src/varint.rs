@@ -3,7 +3,7 @@
 //!
 //! Not for keys: the bytes do not sort as the numbers do.
 
-use tercet_machine::{DecodeError, Reader, TimestampMs, Writer};
+use tercet_machine::{Count as _, DecodeError, Reader, TimestampMs, Writer};
 
 /// Maximum length of an encoded integer.
 pub const MAX_VARINT_BYTES: usize = 10;
@@ -53,10 +53,12 @@ impl Varint for TimestampMs {
 pub fn encode_to_array(mut value: u64) -> ([u8; MAX_VARINT_BYTES], usize) {
     let mut bytes = [0; MAX_VARINT_BYTES];
     let mut length: usize = 0;
+
     for byte in &mut bytes {
         let [low, ..] = value.to_le_bytes();
         value >>= 7;
-        length = length.saturating_add(1);
+        length.increase(1);
+
         *byte = low & 0x7f;
         if value == 0 {
             break;
@@ -72,30 +74,36 @@ pub fn encode<T: Varint>(value: &T, out: &mut Writer) {
     if let Ok(small @ 0..0x80) = u8::try_from(value) {
         return out.u8(small);
     }
+
     let (bytes, length) = encode_to_array(value);
     out.raw(bytes.get(..length).unwrap_or_default());
 }
 
-/// Reads an integer.
+/// Reads an integer. Errors: the input ends early, or the integer is too large for `T`.
 pub fn decode<T: Varint>(input: &mut Reader) -> Result<T, DecodeError> {
     let value = read(|| input.u8())?;
     T::from_u64(value).ok_or(DecodeError::Invalid("variable-length integer"))
 }
 
-/// Reads an integer from the bytes that `next_byte` returns.
+/// Reads an integer from the bytes that `next_byte` returns. Errors: those of `next_byte`, or the
+/// integer has more than 64 bits.
 pub fn read(mut next_byte: impl FnMut() -> Result<u8, DecodeError>) -> Result<u64, DecodeError> {
-    let (mut value, mut shift) = (0_u64, 0_u32);
+    let mut value = 0_u64;
+    let mut shift = 0_u32;
+
     loop {
         let byte = next_byte()?;
         let bits = u64::from(byte & 0x7f);
+
         // The integer is invalid if the shift would lose bits.
         let shifted =
             bits.checked_shl(shift).filter(|shifted| shifted.checked_shr(shift) == Some(bits));
         value |= shifted.ok_or(DecodeError::Invalid("variable-length integer"))?;
+
         if byte & 0x80 == 0 {
             return Ok(value);
         }
-        shift = shift.saturating_add(7);
+        shift.increase(7);
     }
 }
 

@@ -18,7 +18,7 @@ mod tables {
     use tercet_machine::StoreFailure;
 
     pub(super) fn failed(error: impl std::fmt::Display) -> StoreFailure {
-        StoreFailure(error.to_string())
+        StoreFailure::new(error.to_string())
     }
 }
 

@@ -93,23 +93,21 @@ pub(crate) async fn run(
     args: BackupArgs,
     shard_reader: &dyn ShardReader,
 ) -> Result<bool, Error> {
-    let local_key = options
-        .cluster
-        .local()
-        .ok()
-        .map(|directory| directory.cluster_key())
-        .filter(|file| file.exists());
+    let local_key = options.cluster.local().ok().map(|directory| directory.cluster_key());
+    let local_key = local_key.filter(|file| file.exists());
     let key_file = args.backup_key.clone().or_else(|| local_key.clone());
     let keys = BackupKeys::read(key_file.as_deref())?;
+
     match args.command {
         BackupCommand::Create { target, full, take_over, keep, confirmation } => {
-            // App nodes need not have a key, so the published one of local clusters would be taken.
+            // App nodes need not have a key. Without one, the backup would use the published key of local clusters.
             if key_file.is_none() && options.cluster.nodes().await?.queue.is_empty() {
                 let advice = "name the file of the key for this backup with --backup-key";
                 return Err(Error::InvalidArgument(advice.to_owned()));
             }
+
             let choices = CreateOptions { is_full: full, takes_over: false };
-            let take_over = take_over.then_some(confirmation);
+            let take_over = if take_over { Some(confirmation) } else { None };
             tokio::select! {
                 created = Box::pin(create(options, &target, &keys, choices, take_over, keep)) => return created,
                 interrupted = interruption() => return Err(interrupted),
@@ -151,19 +149,20 @@ async fn create(
         connector: connection::connector(),
         credentials: connection::credentials(),
     };
+
     let target = Target::create(location)?;
     let created = create_or_take_over(&cluster, &target, keys, choices, take_over).await?;
+
     let header = &created.header;
-    options.output.details(
-        &record(&target.name_of(header.number), header)
-            .with_duration("pause_ms", units::millis(created.pause)),
-    );
+    let record = record(&target.name_of(header.number), header);
+    options.output.details(&record.with_duration("pause_ms", units::millis(created.pause)));
     for reason in &created.reasons {
         note(&format!("error: the backup was stored, but lacks {reason}"));
     }
     if header.app_shards == 0 && file.app.is_empty() {
         note("this backup has queue nodes only; to include app nodes, name one with --server");
     }
+
     match keep {
         Some(keep) if created.allows_expiry => {
             while target.expire(header, keep).await? > 0 {}
@@ -185,31 +184,38 @@ async fn create_or_take_over(
     choices: CreateOptions,
     take_over: Option<Confirmation>,
 ) -> Result<Created, Error> {
-    match (tercet_backup::create(cluster, target, keys, choices).await, take_over) {
-        (
-            Err(BackupError::OtherCluster(_) | BackupError::UnknownOwner { .. }),
-            Some(confirmation),
-        ) => {
-            let newest = target.numbers().await?.last().copied().unwrap_or_default();
-            let last_write = match target.header(newest).await {
-                Ok(header) => {
-                    let age = format_duration_ms(
-                        own_time_ms().saturating_sub(header.time_ms) / 1000 * 1000,
-                    );
-                    format!("Another cluster took its last backup to {target} {age} ago.")
-                }
-                Err(_) => format!("The last backup in {target} cannot be read."),
-            };
-            confirmation.confirm(&format!(
-                "{last_write} If its cluster still runs, it can take no more backups there. Take the target over?"
-            ))?;
-            let choices = CreateOptions { takes_over: true, ..choices };
-            Ok(tercet_backup::create(cluster, target, keys, choices).await?)
-        }
-        (created, _) => Ok(created?),
-    }
+    let error = match tercet_backup::create(cluster, target, keys, choices).await {
+        Ok(created) => return Ok(created),
+        Err(error) => error,
+    };
+    let is_of_other_cluster =
+        matches!(error, BackupError::OtherCluster(_) | BackupError::UnknownOwner { .. });
+    let confirmation = match take_over {
+        Some(confirmation) if is_of_other_cluster => confirmation,
+        _ => return Err(error.into()),
+    };
+
+    let last_write = describe_last_write(target).await?;
+    confirmation.confirm(&format!(
+        "{last_write} If its cluster still runs, it can take no more backups there. Take the target over?"
+    ))?;
+
+    let choices = CreateOptions { takes_over: true, ..choices };
+    Ok(tercet_backup::create(cluster, target, keys, choices).await?)
 }
 
+async fn describe_last_write(target: &Target) -> Result<String, Error> {
+    let newest = target.numbers().await?.last().copied().unwrap_or_default();
+    let Ok(header) = target.header(newest).await else {
+        return Ok(format!("The last backup in {target} cannot be read."));
+    };
+
+    let age_ms = own_time_ms().saturating_sub(header.time_ms);
+    let age = format_duration_ms(age_ms / 1000 * 1000);
+    Ok(format!("Another cluster took its last backup to {target} {age} ago."))
+}
+
+/// The row of a backup. Only a wide table shows its cluster.
 fn record(name: &str, header: &Header) -> Record {
     record_with_cluster(name, header).wide()
 }
@@ -241,6 +247,7 @@ async fn list(output: Output, location: &Location, last: Option<usize>) -> Resul
     let headers = futures::stream::iter(numbers.into_iter().skip(skipped))
         .map(|number| target.header(number));
     let mut headers = headers.buffered(CONCURRENT_CHUNKS);
+
     let mut found = Vec::new();
     while let Some(header) = headers.next().await {
         match header {
@@ -249,6 +256,7 @@ async fn list(output: Output, location: &Location, last: Option<usize>) -> Resul
             Err(error) => note(&format!("warning: {error}")),
         }
     }
+
     let has_one_cluster = found.windows(2).all(|pair| pair[0].cluster == pair[1].cluster);
     let to_record = if has_one_cluster { record } else { record_with_cluster };
     let records: Vec<Record> =
@@ -257,6 +265,7 @@ async fn list(output: Output, location: &Location, last: Option<usize>) -> Resul
     Ok(())
 }
 
+/// Returns whether the backup can be restored with these keys.
 async fn verify(
     output: Output,
     name: &BackupName,
@@ -267,8 +276,8 @@ async fn verify(
     let backup = match Backup::open(name, keys).await {
         Err(error @ (BackupError::Damaged { .. } | BackupError::OtherFormatVersion { .. })) => {
             let text = error.to_string();
-            output
-                .result(&text, &Record::default().with("ok", false).with("problem", text.as_str()));
+            let record = Record::default().with("ok", false).with("problem", text.as_str());
+            output.result(&text, &record);
             return Ok(false);
         }
         result => result?,
@@ -279,10 +288,11 @@ async fn verify(
         let scratch = scratch_dir()?;
         let can_decrypt =
             shard_reader.can_decrypt(backup.clone(), cluster_keys, scratch.path().to_owned());
-        if !can_decrypt.await.map_err(Error::Other)? {
+        if !can_decrypt.await.map_err(Error::from_cause)? {
             problems.push(LACKS_CLUSTER_KEY.to_owned());
         }
     }
+
     let missing = backup.missing_shards();
     if !missing.is_empty() {
         problems.push(no_copy(&backup, &missing));
@@ -293,6 +303,7 @@ async fn verify(
         record = record.with("problem", problems.join("; "));
     }
     output.details(&record);
+
     for shard in backup.shards.iter().filter(|shard| shard.is_behind) {
         let time = format_time_ms(shard.time_ms);
         note(&format!(
@@ -355,6 +366,6 @@ fn no_copy(backup: &Backup, shards: &[String]) -> String {
 
 impl From<BackupError> for Error {
     fn from(error: BackupError) -> Self {
-        Self::Other(error.to_string())
+        Self::from_cause(error)
     }
 }

@@ -19,7 +19,7 @@ use tercet_proto::outcome::{
 use tokio::time::{Instant, sleep};
 
 use super::cluster_key::ClusterKeyOption;
-use crate::error::Error;
+use crate::error::{Cause, Error};
 use crate::limits::{RESTORE_ROOM_TIMEOUT, STATUS_POLL_INTERVAL};
 use crate::output::{Confirmation, Progress, Record, note};
 use crate::target::CommonOptions;
@@ -61,7 +61,7 @@ struct Checkpoint {
     sent_before: u64,
     has_created_queue: bool,
     sent: usize,
-    /// The most messages in the next batch, if the queue has lacked room.
+    /// The most messages in the next batch, if the queue has been full.
     batch_limit: Option<usize>,
     is_complete: bool,
 }
@@ -70,7 +70,10 @@ impl Checkpoint {
     fn of(queue: &GetQueueReply) -> Option<Self> {
         let text = queue.attributes.as_ref()?.metadata.get(CHECKPOINT_KEY)?;
         let checkpoint: Self = serde_json::from_str(text).ok()?;
-        (checkpoint.purged == queue.counters?.purged).then_some(checkpoint)
+        if checkpoint.purged != queue.counters?.purged {
+            return None;
+        }
+        Some(checkpoint)
     }
 
     fn added_to(&self, mut attributes: QueueAttributes) -> QueueAttributes {
@@ -107,6 +110,7 @@ impl RestoreQueue {
         let source = format!("{} {}", backup.id(), self.queue);
         let earlier = earlier
             .filter(|earlier| earlier.source == source && !(self.again && earlier.is_complete));
+
         let record = Record::default().with("queue", name);
         if earlier.as_ref().is_some_and(|earlier| earlier.is_complete) {
             options.output.result(
@@ -124,7 +128,7 @@ impl RestoreQueue {
             cluster_keys,
             scratch.path().to_owned(),
         );
-        let contents = contents.await.map_err(Error::Other)?;
+        let contents = contents.await.map_err(Error::from_cause)?;
         let mut messages = contents.messages.peekable();
         if messages.peek().is_none() {
             return Err(Error::Other(format!(
@@ -186,7 +190,10 @@ async fn open_backup(
     keys: &BackupKeys,
 ) -> Result<Backup, Error> {
     // There may be a later backup by now than that of an interrupted run.
-    let interrupted = earlier.filter(|it| !it.is_complete).map_or("", |it| it.source.as_str());
+    let interrupted = match earlier {
+        Some(earlier) if !earlier.is_complete => earlier.source.as_str(),
+        _ => "",
+    };
     let backup = Backup::open(&name.or_number_of(interrupted), keys).await?;
 
     for shard in &backup.header.lacks {
@@ -209,6 +216,7 @@ fn confirm_existing(
         queue.queue,
         counters.stored()
     ))?;
+
     Ok(Checkpoint {
         source,
         purged: counters.purged,
@@ -256,6 +264,7 @@ async fn restore_overrides(
         let left_ms = std::mem::take(&mut change.until_ms).saturating_sub(now_ms);
         change.duration_s = u32::try_from(left_ms.div_ceil(1_000)).unwrap_or(u32::MAX);
     }
+
     client.change_overrides(queue, overrides).await.map_err(Error::queue(queue))?;
     note(&format!(
         "the queue has its overrides again, which may pause it; see: tercet queue override {queue}"
@@ -274,7 +283,7 @@ impl Sender<'_> {
     /// Sends one batch after another, which keeps the order. Each run cuts the same batches.
     async fn send_all(
         &mut self,
-        messages: impl Iterator<Item = Result<StoredMessage, String>>,
+        messages: impl Iterator<Item = Result<StoredMessage, impl Into<Cause>>>,
     ) -> Result<(), Error> {
         self.save(QueueAttributes::default()).await?;
 
@@ -286,7 +295,7 @@ impl Sender<'_> {
             while first_batch(&pending) == pending.len()
                 && let Some(stored) = messages.next()
             {
-                pending.push(stored.map_err(Error::Other)?);
+                pending.push(stored.map_err(Error::from_cause)?);
             }
             if pending.is_empty() {
                 return Ok(());
@@ -298,25 +307,27 @@ impl Sender<'_> {
         }
     }
 
-    /// Sends as many of the first messages as the queue has room for, and returns their number.
+    /// Sends as many of the first messages as the queue accepts, and returns their number. The size of a batch is
+    /// halved while the queue is full, and doubled after a success.
     async fn send(&mut self, batch: &[StoredMessage]) -> Result<usize, Error> {
         let deadline = Instant::now() + RESTORE_ROOM_TIMEOUT;
         loop {
-            let count = self
-                .checkpoint
-                .batch_limit
-                .map_or(batch.len(), |limit| limit.clamp(1, batch.len()));
+            let count = match self.checkpoint.batch_limit {
+                Some(limit) => limit.clamp(1, batch.len()),
+                None => batch.len(),
+            };
             let messages = batch[..count].iter().map(|it| new_message(it, own_time_ms())).collect();
 
             match self.client.send_with_key(self.queue, self.checkpoint.next_key(), messages).await
             {
                 Ok(_) => {
                     self.checkpoint.sent += count;
-                    self.checkpoint.batch_limit = (count < batch.len()).then_some(2 * count);
+                    self.checkpoint.batch_limit =
+                        if count < batch.len() { Some(2 * count) } else { None };
                     self.save(QueueAttributes::default()).await?;
                     return Ok(count);
                 }
-                Err(error) if !lacks_room(&error) || Instant::now() > deadline => {
+                Err(error) if !is_full(&error) || Instant::now() > deadline => {
                     return Err(self.interrupted_by(error));
                 }
                 Err(_) if count == 1 => sleep(STATUS_POLL_INTERVAL).await,
@@ -367,7 +378,8 @@ fn first_batch(messages: &[StoredMessage]) -> usize {
     messages.len()
 }
 
-const fn lacks_room(error: &tercet_client::Error) -> bool {
+/// Whether the queue or its quota is full.
+const fn is_full(error: &tercet_client::Error) -> bool {
     matches!(
         error,
         tercet_client::Error::Refused { number: QUEUE_FULL | STORAGE_QUOTA_EXCEEDED, .. }
@@ -381,6 +393,7 @@ fn new_message(StoredMessage { message, due_ms }: &StoredMessage, now_ms: u64) -
     attributes.retain(|attribute| {
         ![DELIVER_AT, UNIQUE_KEY, UNIQUE_MODE].contains(&attribute.name.as_str())
     });
+
     NewMessage {
         body: message.body,
         delay_ms: Some(due_ms.saturating_sub(now_ms)),

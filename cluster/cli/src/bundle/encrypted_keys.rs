@@ -24,9 +24,11 @@ pub(super) fn are_in_use(server: &Server) -> bool {
 
 /// Whether keys in clear are on the same file system as the data.
 pub(super) fn are_needed(server: &Server) -> bool {
-    let [keys, data] =
-        [server.folder, server.data].map(|path| fs::metadata(path).map(|it| it.dev()).ok());
-    keys == data && !are_in_use(server)
+    device_of(server.folder) == device_of(server.data) && !are_in_use(server)
+}
+
+fn device_of(path: &str) -> Option<u64> {
+    fs::metadata(path).ok().map(|metadata| metadata.dev())
 }
 
 /// Replaces the keys among `files` by their encrypted form, and makes `settings` name the credentials.
@@ -46,17 +48,18 @@ pub(super) fn encrypt(
         })?;
 
         files.insert(encrypted_name(file), encrypted);
-        settings.insert(
-            (*setting).to_owned(),
-            format!("/run/credentials/{}.service/{file}", server.unit).into(),
-        );
+        let credential = format!("/run/credentials/{}.service/{file}", server.unit);
+        settings.insert((*setting).to_owned(), credential.into());
     }
     Ok(())
 }
 
 /// Returns `None` if the host lacks such a key, or has another TPM by now.
 pub(super) fn decrypt(server: &Server, file: &str) -> Option<String> {
-    let path = Some(server.path(&encrypted_name(file))).filter(|path| Path::new(path).exists())?;
+    let path = server.path(&encrypted_name(file));
+    if !Path::new(&path).exists() {
+        return None;
+    }
     run("systemd-creds", &["decrypt", "--name", file, &path, "-"]).ok()
 }
 
@@ -64,6 +67,7 @@ pub(super) fn decrypt(server: &Server, file: &str) -> Option<String> {
 pub(super) fn update_unit(server: &Server) -> Result<(), Error> {
     let folder = PathBuf::from(format!("/etc/systemd/system/{}.service.d", server.unit));
     let drop_in = folder.join("keys.conf");
+
     if are_in_use(server) {
         fs::create_dir_all(&folder).map_err(Error::on(&folder))?;
         fs::write(&drop_in, unit_settings(server)).map_err(Error::on(&drop_in))?;
@@ -72,6 +76,7 @@ pub(super) fn update_unit(server: &Server) -> Result<(), Error> {
     } else {
         return Ok(());
     }
+
     run("systemctl", &["daemon-reload"]).map(drop)
 }
 

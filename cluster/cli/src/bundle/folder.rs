@@ -42,6 +42,7 @@ const SECRET_VARIABLES: &str = r#"# Secret variables for both servers.
 # AWS_SECRET_ACCESS_KEY = "...""#;
 const BUNDLE_EXTENSION: &str = "bundle";
 
+/// The operator's folder of a cluster.
 pub(super) struct Folder {
     path: PathBuf,
 }
@@ -70,6 +71,7 @@ impl Folder {
             &hosts.grpc_addresses(),
             &folder.operator(),
         )?;
+
         Authority::init(&folder.secret("ca"), AUTHORITY_DAYS)?;
         for name in [QUEUE.data_key_file, render::BACKUP_KEY_FILE, render::METRICS_TOKEN_FILE] {
             folder.create_secret(name, &random_secret())?;
@@ -104,6 +106,7 @@ impl Folder {
         &self.path
     }
 
+    /// The folder with the operator's certificates.
     pub(super) fn operator(&self) -> PathBuf {
         self.path.join("operator")
     }
@@ -134,10 +137,12 @@ impl Folder {
         hosts.check()?;
         let contexts = Contexts::read()?;
         contexts.check_free_for(&hosts.name, &hosts.grpc_addresses(), &self.operator())?;
+
         let authority = Authority::open(&self.secret("ca"))?;
         let settings: Settings = read_toml(&self.path.join(SETTINGS_FILE))?;
-        // Nothing stored depends on it, so it is replaced by deleting its file.
+        // Nothing stored depends on the operator's key pair, so deleting its file is the way to replace it.
         create_operator_key(&self.secret(render::OPERATOR_KEY_FILE))?;
+
         let secrets = self.secret("");
         let renderer =
             Renderer { hosts, settings: &settings, authority: &authority, secrets: &secrets };
@@ -153,19 +158,19 @@ impl Folder {
             bundle.revisions.clone_from(&revisions);
         }
 
-        replace_file(
-            &self.path,
-            HOSTS_FILE,
-            &(HOSTS_HEADER.to_owned() + &render::to_toml(hosts)?),
-        )?;
+        let hosts_text = HOSTS_HEADER.to_owned() + &render::to_toml(hosts)?;
+        replace_file(&self.path, HOSTS_FILE, &hosts_text)?;
         replace_file(&self.path, AUTHORITY_FILE, authority.trusted())?;
         create_private(&self.path.join(".gitignore"), GITIGNORE)?;
         create_private(&self.path.join(".gitattributes"), "revisions merge=union\n")?;
         self.write_bundles(&bundles)?;
-        let folder = self.path.join("prometheus");
-        create_directory(&folder)?;
-        prometheus.iter().try_for_each(|(name, text)| replace_file(&folder, name, text))?;
+        let prometheus_folder = self.path.join("prometheus");
+        create_directory(&prometheus_folder)?;
+        for (name, text) in &prometheus {
+            replace_file(&prometheus_folder, name, text)?;
+        }
         self.write_operator(hosts, &authority)?;
+
         let is_current_context = contexts.save(
             &hosts.name,
             hosts.grpc_addresses(),
@@ -173,6 +178,7 @@ impl Folder {
             &self.secret(render::OPERATOR_KEY_FILE),
             &self.operator(),
         )?;
+
         let mut bundles: Vec<Bundle> = bundles.into_values().collect();
         bundles.sort_by_key(|bundle| bundle.nodes().next().is_none());
         let hosts = bundles.into_iter().map(|bundle| bundle.host).collect();
@@ -196,12 +202,10 @@ impl Folder {
         let folder = self.path.join("bundles");
         create_directory(&folder)?;
         for (host, bundle) in bundles {
-            replace_file(
-                &folder,
-                &format!("{host}.{BUNDLE_EXTENSION}"),
-                &render::to_toml(bundle)?,
-            )?;
+            let name = format!("{host}.{BUNDLE_EXTENSION}");
+            replace_file(&folder, &name, &render::to_toml(bundle)?)?;
         }
+
         for entry in fs::read_dir(&folder).map_err(Error::on(&folder))? {
             let path = entry.map_err(Error::on(&folder))?.path();
             let host = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();

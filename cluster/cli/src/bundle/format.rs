@@ -1,4 +1,4 @@
-//! A bundle: all that one host needs, in one TOML file. It holds secrets.
+//! A bundle: all that one host needs, in one TOML file. It contains secrets.
 
 use std::collections::BTreeMap;
 
@@ -43,23 +43,26 @@ pub(super) struct NodeBundle {
 }
 
 impl Bundle {
-    /// Fails if `text` is no bundle. The error does not quote it, because it may hold keys.
+    /// Fails if `text` is no bundle. The parser's error is left out, because it could quote a key.
     pub(super) fn parse(text: &str) -> Result<Self, Error> {
-        let bundle = toml::from_str::<Self>(text).ok().filter(Self::is_valid);
-        bundle.ok_or_else(|| {
-            let advice =
-                "use a file from the folder `bundles` that `tercet cluster init` has written";
-            Error::InvalidArgument(format!(
-                "this is not a complete bundle of this release; {advice}"
-            ))
-        })
+        if let Ok(bundle) = toml::from_str::<Self>(text)
+            && bundle.is_valid()
+        {
+            return Ok(bundle);
+        }
+
+        let advice = "use a file from the folder `bundles` that `tercet cluster init` has written";
+        Err(Error::InvalidArgument(format!(
+            "this is not a complete bundle of this release; {advice}"
+        )))
     }
 
+    /// Whether it installs something, and writes no file outside the folder of its service.
     fn is_valid(&self) -> bool {
-        let is_plain = |name: &String| !name.contains('/') && !name.starts_with('.');
-        let folders = self.nodes().map(|(_, node)| &node.files).chain(&self.load_balancer);
         let has_role = self.nodes().next().is_some() || self.load_balancer.is_some();
-        has_role && folders.flat_map(Files::keys).all(is_plain)
+        let folders = self.nodes().map(|(_, node)| &node.files).chain(&self.load_balancer);
+        let mut names = folders.flat_map(Files::keys);
+        has_role && names.all(|name| !name.contains('/') && !name.starts_with('.'))
     }
 
     pub(super) fn nodes(&self) -> impl Iterator<Item = (&'static Server, &NodeBundle)> {

@@ -40,15 +40,21 @@ pub(super) struct Node {
     pub(super) zone: Option<String>,
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("write a host name or an IPv4 address, without a user or a port")]
+pub(super) struct InvalidHost;
+
 /// Parses the name or the IPv4 address of a host.
-pub(super) fn parse_host(text: &str) -> Result<String, String> {
-    let is_label = |label: &str| {
-        label.starts_with(|first: char| first.is_ascii_alphanumeric())
-            && label.chars().all(|it| it.is_ascii_alphanumeric() || it == '-')
-    };
-    let is_valid = text.len() <= MAX_HOST_BYTES && text.split('.').all(is_label);
-    let advice = "write a host name or an IPv4 address, without a user or a port";
-    is_valid.then(|| text.to_ascii_lowercase()).ok_or_else(|| advice.to_owned())
+pub(super) fn parse_host(text: &str) -> Result<String, InvalidHost> {
+    if text.len() > MAX_HOST_BYTES || !text.split('.').all(is_dns_label) {
+        return Err(InvalidHost);
+    }
+    Ok(text.to_ascii_lowercase())
+}
+
+fn is_dns_label(label: &str) -> bool {
+    label.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && label.chars().all(|it| it.is_ascii_alphanumeric() || it == '-')
 }
 
 impl Hosts {
@@ -72,6 +78,7 @@ impl Hosts {
                 );
                 return Err(Error::InvalidArgument(reason));
             }
+
             if let Some(host) = tier.load_balancers.iter().find(|host| !balancers.insert(*host)) {
                 let reason =
                     format!("{host} can be only one load balancer, because each uses port 443");
@@ -96,6 +103,7 @@ impl Tier {
             let reason = "--zones must name one zone for each new host, in the same order";
             return Err(Error::InvalidArgument(reason.to_owned()));
         }
+
         let first = self.nodes.len();
         for (index, host) in hosts.iter().enumerate() {
             if let Some(node) = self.nodes.iter().find(|node| node.host == *host) {
@@ -105,6 +113,7 @@ impl Tier {
                     node.number
                 )));
             }
+
             self.last_node += 1;
             let zone = zones.get(index).cloned();
             self.nodes.push(Node { number: self.last_node, host: host.clone(), zone });

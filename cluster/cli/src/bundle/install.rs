@@ -10,6 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs as _, UdpSocket};
 use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
+use tempfile::NamedTempFile;
 use tokio::time::{Instant, sleep};
 use toml::{Table, Value};
 
@@ -75,27 +76,16 @@ pub(crate) async fn install(
         return unpack(options, &bundle, folder);
     }
 
-    if !rustix::process::geteuid().is_root() {
-        return Err(Error::Other("run this command as root".to_owned()));
-    }
-    if !install.any_host && !addresses_of(&bundle.host)?.into_iter().any(is_own_address) {
-        return Err(Error::Other(format!(
-            "this bundle is for {}, which is another machine; install the bundle of this host, or add --any-host",
-            bundle.host
-        )));
-    }
+    check_host(&bundle, &install)?;
     if install.restore.is_some() && bundle.nodes().next().is_none() {
         note("this host runs no node, so --restore has no effect on it");
     }
-    let prepare = |(server, node)| NodeInstallation::prepare(server, &bundle.host, node, &install);
-    // An outdated folder also explains why its node does not fit the data.
-    let nodes = bundle.nodes().map(prepare).collect::<Result<Vec<_>, _>>();
-    let nodes = nodes.or_else(|error| check_revisions(&bundle, &install).and(Err(error)))?;
-    let haproxy = bundle
-        .load_balancer
-        .as_ref()
-        .map(|files| load_balancer::prepare(&bundle.host, files))
-        .transpose()?;
+
+    let nodes = prepare_nodes(&bundle, &install)?;
+    let haproxy = match &bundle.load_balancer {
+        Some(files) => Some(load_balancer::prepare(&bundle.host, files)?),
+        None => None,
+    };
 
     for node in &nodes {
         show_changes(node.server.unit, &bundle.host, &node.changes);
@@ -113,14 +103,10 @@ pub(crate) async fn install(
 
     create_public_folder(revisions::HOST_FOLDER)?;
     let mut records = Vec::new();
-    let record = |service: &str, node: String, result: &str| {
-        let record = Record::default().with("host", bundle.host.as_str());
-        record.with("service", service).with("node", node).with("result", result)
-    };
     for node in nodes {
         let result = node.run(install.force).await?;
         revisions::set_installed(&bundle.revisions)?;
-        records.push(record(node.server.unit, node.name.clone(), result));
+        records.push(result_record(&bundle.host, node.server.unit, &node.name, result));
         if node.server.kind == NodeKind::Queue && encrypted_keys::are_needed(node.server) {
             note(
                 "warning: the cluster key is on the same disk as the messages, so a copy of that disk shows them; add \
@@ -132,10 +118,51 @@ pub(crate) async fn install(
         write_files(HAPROXY_FOLDER, files, None)?;
         run("systemctl", &["reload-or-restart", "haproxy"])?;
         revisions::set_installed(&bundle.revisions)?;
-        records.push(record("haproxy", String::new(), "reloaded"));
+        records.push(result_record(&bundle.host, "haproxy", "", "reloaded"));
     }
+
     options.output.list(&records);
     Ok(true)
+}
+
+/// Fails unless root runs this command on the host of the bundle.
+fn check_host(bundle: &Bundle, options: &InstallOptions) -> Result<(), Error> {
+    if !rustix::process::geteuid().is_root() {
+        return Err(Error::Other("run this command as root".to_owned()));
+    }
+    if !options.any_host && !addresses_of(&bundle.host)?.into_iter().any(is_own_address) {
+        return Err(Error::Other(format!(
+            "this bundle is for {}, which is another machine; install the bundle of this host, or add --any-host",
+            bundle.host
+        )));
+    }
+    Ok(())
+}
+
+fn prepare_nodes(
+    bundle: &Bundle,
+    options: &InstallOptions,
+) -> Result<Vec<NodeInstallation>, Error> {
+    let mut nodes = Vec::new();
+    for (server, node) in bundle.nodes() {
+        match NodeInstallation::prepare(server, &bundle.host, node, options) {
+            Ok(node) => nodes.push(node),
+            Err(error) => {
+                // If the folder is outdated, that is the better explanation why its node does not fit the data.
+                check_revisions(bundle, options)?;
+                return Err(error);
+            }
+        }
+    }
+    Ok(nodes)
+}
+
+fn result_record(host: &str, service: &str, node: &str, result: &str) -> Record {
+    Record::default()
+        .with("host", host)
+        .with("service", service)
+        .with("node", node)
+        .with("result", result)
 }
 
 fn check_revisions(bundle: &Bundle, options: &InstallOptions) -> Result<(), Error> {
@@ -171,9 +198,8 @@ fn unpack(options: &CommonOptions, bundle: &Bundle, parent: &Path) -> Result<boo
 
         let folder = folder.display().to_string();
         write_files(&folder, &node.files, None)?;
-        records.push(
-            Record::default().with("node", server.node_name(node.number)).with("folder", folder),
-        );
+        let node = server.node_name(node.number);
+        records.push(Record::default().with("node", node).with("folder", folder));
     }
 
     if records.is_empty() {
@@ -191,6 +217,7 @@ struct NodeInstallation {
     user_id: u32,
     settings: Table,
     files: Files,
+    /// Whether a running node needs a restart.
     is_outdated: bool,
     /// For the operator.
     changes: Vec<String>,
@@ -204,6 +231,7 @@ pub(super) struct Installed {
 }
 
 impl NodeInstallation {
+    /// Works out what the host needs, and changes nothing. Fails if the bundle does not fit the host's data.
     fn prepare(
         server: &'static Server,
         host: &str,
@@ -215,9 +243,13 @@ impl NodeInstallation {
             let advice = "install Tercet's Debian package on this host first";
             Error::Other(format!("the user {} does not exist; {advice}", server.user))
         })?;
+
         let mut settings = node.settings.clone();
         add_proxies(&mut settings, &node.load_balancers)?;
-        settings.extend(options.restore.clone().map(|it| (RESTORE_SETTING.to_owned(), it.into())));
+        if let Some(backup) = &options.restore {
+            settings.insert(RESTORE_SETTING.to_owned(), backup.clone().into());
+        }
+
         let installed = Installed::read(server, &node.files)?;
         installed.check_data(server, &settings, &node.files)?;
         if installed.has_data && installed.loses_all_keys(BACKUP_KEY_FILE, &node.files) {
@@ -258,16 +290,20 @@ impl NodeInstallation {
             &variables,
         );
 
-        checked.map(drop).map_err(|error| {
-            // The server adds its usage, which does not help here.
-            let text = error.to_string();
-            let reason = text.lines().next().unwrap_or_default();
-            let reason = reason.rsplit("/dev/stdin: ").next().unwrap_or(reason).trim_start_matches("error: ");
-            Error::Other(format!(
-                "settings.toml, under [{}]: {reason}\nNothing was changed. Correct it, and write the bundles again",
-                self.server.kind
-            ))
-        })
+        let output = match checked {
+            Ok(_) => return Ok(()),
+            Err(Error::Call { reason, .. }) => reason,
+            Err(error) => error.to_string(),
+        };
+
+        // The server adds its usage and the name of its input, which do not help here.
+        let first_line = output.lines().next().unwrap_or_default();
+        let reason = first_line.rsplit("/dev/stdin: ").next().unwrap_or(first_line);
+        let reason = reason.trim_start_matches("error: ");
+        Err(Error::Other(format!(
+            "settings.toml, under [{}]: {reason}\nNothing was changed. Correct it, and write the bundles again",
+            self.server.kind
+        )))
     }
 
     /// Returns what has happened to the service.
@@ -322,6 +358,7 @@ impl NodeInstallation {
         if must_start {
             fs::write(&marker, "").map_err(Error::on(&marker))?;
         }
+
         write_files(folder, &self.files, Some(self.user_id))?;
         encrypted_keys::update_unit(self.server)?;
         self.write_settings(&self.settings)?;
@@ -346,13 +383,15 @@ impl NodeInstallation {
         write_files(self.server.folder, &files, Some(self.user_id))
     }
 
-    /// A process has one identity, and the two servers have two. So another process asks.
+    /// Runs `tercet node check-stop`. A process has only one identity, and each of the two servers needs its own, so
+    /// the check is another process.
     fn wait_until_it_can_stop(&self) -> Result<(), Error> {
         let program = std::env::current_exe().map_err(Error::on(Path::new("tercet")))?;
         let wait = format!("--wait={}s", INSTALL_TIMEOUT.as_secs());
         let cluster = ["--server", &self.address, "--certs", self.server.folder];
         note(&format!("node {} needs a restart; checking that it can stop", self.name));
         let arguments = [&["node", "check-stop", &self.name, &wait], &cluster[..]].concat();
+
         run(&program.to_string_lossy(), &arguments).map(drop).map_err(|error| {
             Error::Other(format!(
                 "{error}\nnode {} was left as it is; repair the cluster first, or add --force",
@@ -366,30 +405,33 @@ impl NodeInstallation {
         let is_restore = self.settings.contains_key(RESTORE_SETTING);
         let start = Instant::now();
         let mut next_note = start + INSTALL_NOTE_INTERVAL;
+
         loop {
             let Err(error) = connection::probe(&self.address, Path::new(folder)).await else {
                 return Ok(());
             };
-            let what = if is_active(unit) {
-                // A restore takes as long as the backup needs.
-                let is_late = !is_restore && start.elapsed() > INSTALL_TIMEOUT;
-                is_late.then(|| format!("does not answer ({error})"))
-            } else {
-                Some("has stopped".to_owned())
-            };
-            if let Some(what) = what {
-                let lines = format!("--lines={LOG_TAIL_LINES}");
-                let tail =
-                    run("journalctl", &["--no-pager", "--output=cat", &lines, "--unit", unit]);
-                let tail = tail.unwrap_or_else(|error| error.to_string()).trim_end().to_owned();
-                return Err(Error::NotReady { node: self.name.clone(), what, tail });
+            if !is_active(unit) {
+                return Err(self.not_ready("has stopped".to_owned()));
             }
+            // A restore takes as long as the backup needs.
+            if !is_restore && start.elapsed() > INSTALL_TIMEOUT {
+                return Err(self.not_ready(format!("does not answer ({error})")));
+            }
+
             if Instant::now() >= next_note {
                 note(&format!("waiting for node {}; see: journalctl --unit {unit}", self.name));
                 next_note += INSTALL_NOTE_INTERVAL;
             }
             sleep(STATUS_POLL_INTERVAL).await;
         }
+    }
+
+    /// The error for a node that has not started, with the end of its log.
+    fn not_ready(&self, what: String) -> Error {
+        let lines = format!("--lines={LOG_TAIL_LINES}");
+        let arguments = ["--no-pager", "--output=cat", &lines, "--unit", self.server.unit];
+        let tail = run("journalctl", &arguments).unwrap_or_else(|error| error.to_string());
+        Error::NotReady { node: self.name.clone(), what, tail: tail.trim_end().to_owned() }
     }
 }
 
@@ -399,16 +441,18 @@ impl Installed {
         let mut files = Files::new();
         for name in wanted.keys().map(String::as_str).chain([SETTINGS_FILE, RESTART_MARKER]) {
             let path = PathBuf::from(server.path(name));
-            match fs::read_to_string(&path) {
-                Ok(text) => drop(files.insert(name.to_owned(), text)),
+            let text = match fs::read_to_string(&path) {
+                Ok(text) => Some(text),
                 Err(error) if error.kind() == ErrorKind::NotFound => {
-                    files.extend(
-                        encrypted_keys::decrypt(server, name).map(|key| (name.to_owned(), key)),
-                    );
+                    encrypted_keys::decrypt(server, name)
                 }
                 Err(error) => return Err(Error::on(&path)(error)),
+            };
+            if let Some(text) = text {
+                files.insert(name.to_owned(), text);
             }
         }
+
         let settings = files.remove(SETTINGS_FILE).and_then(|text| text.parse().ok());
         // The root of a file system of its own is not empty.
         let mut entries = fs::read_dir(server.data).into_iter().flatten().flatten();
@@ -423,20 +467,25 @@ impl Installed {
         settings: &Table,
         files: &Files,
     ) -> Result<(), Error> {
-        let differs = |name: &str| self.settings.get(name) != settings.get(name);
+        if !self.has_data {
+            return Ok(());
+        }
+
         let owner = if self.loses_all_keys(server.data_key_file, files) {
             format!("another cluster, whose {} this bundle would overwrite", server.data_key_file)
-        } else if let Some(number) = self.settings.get("node").filter(|_| differs("node")) {
+        } else if let Some(number) = self.settings.get("node")
+            && settings.get("node") != Some(number)
+        {
             format!("node {number}, and this bundle is for another node")
-        } else if settings.contains_key(RESTORE_SETTING) && differs(RESTORE_SETTING) {
+        } else if let Some(backup) = settings.get(RESTORE_SETTING)
+            && self.settings.get(RESTORE_SETTING) != Some(backup)
+        {
             "this node, and a backup can be restored only into an empty one. If it has been restored already, \
              go on with the next host".to_owned()
         } else {
             return Ok(());
         };
-        if !self.has_data {
-            return Ok(());
-        }
+
         let Server { data, unit, .. } = server;
         Err(Error::Other(format!(
             "{data} has the data of {owner}. Nothing was changed. If that data is no longer needed, run \
@@ -452,16 +501,18 @@ impl Installed {
 
     /// Whether a node that runs with what is installed needs a restart for these settings and files.
     pub(super) fn differs_from(&self, settings: &Table, files: &Files) -> bool {
-        let lasting = |settings: &Table| {
-            let mut settings = settings.clone();
-            settings.retain(|name, _| !FIRST_START_SETTINGS.contains(&name));
-            settings
-        };
         let mut keys = files.iter().filter(|(name, _)| !is_certificate_file(name));
         self.files.contains_key(RESTART_MARKER)
-            || lasting(&self.settings) != lasting(settings)
+            || lasting_settings(&self.settings) != lasting_settings(settings)
             || keys.any(|(name, text)| self.files.get(name) != Some(text))
     }
+}
+
+/// The settings that a node reads at every start.
+fn lasting_settings(settings: &Table) -> Table {
+    let mut settings = settings.clone();
+    settings.retain(|name, _| !FIRST_START_SETTINGS.contains(&name));
+    settings
 }
 
 fn keys_in(text: &str) -> BTreeSet<&str> {
@@ -478,6 +529,7 @@ fn add_proxies(settings: &mut Table, load_balancers: &[String]) -> Result<(), Er
     if addresses.iter().copied().any(is_own_address) {
         addresses.insert(Ipv4Addr::LOCALHOST.into());
     }
+
     let mut proxies = match settings.remove("proxy") {
         Some(Value::Array(given)) => given,
         given => Vec::from_iter(given),
@@ -529,17 +581,25 @@ fn write_files(folder: &str, files: &Files, owner: Option<u32>) -> Result<(), Er
     let folder = Path::new(folder);
     let mut written = Vec::new();
     for (name, text) in files {
-        let write = || {
-            let mut file = tempfile::NamedTempFile::new_in(folder)?;
-            file.write_all(text.as_bytes())?;
-            fchown(file.as_file(), owner, None)?;
-            file.as_file().sync_all().map(|()| file)
-        };
         let path = folder.join(name);
-        written.push((write().map_err(Error::on(&path))?, path));
+        let file = write_temporary(folder, text, owner).map_err(Error::on(&path))?;
+        written.push((file, path));
     }
+
     for (file, path) in written {
         file.persist(&path).map_err(|error| Error::on(&path)(error.error))?;
     }
     File::open(folder).and_then(|folder| folder.sync_all()).map_err(Error::on(folder))
+}
+
+fn write_temporary(
+    folder: &Path,
+    text: &str,
+    owner: Option<u32>,
+) -> std::io::Result<NamedTempFile> {
+    let mut file = NamedTempFile::new_in(folder)?;
+    file.write_all(text.as_bytes())?;
+    fchown(file.as_file(), owner, None)?;
+    file.as_file().sync_all()?;
+    Ok(file)
 }

@@ -57,7 +57,7 @@ pub(super) fn prepare(host: &str, files: &Files) -> Result<Files, Error> {
     Ok(files)
 }
 
-/// Lets `HAProxy` read a copy. With files that it refuses, it would serve on until its next start.
+/// Lets `HAProxy` check a copy. Given files that it refuses, it would keep serving, and fail only at its next start.
 fn check_files(files: &Files) -> Result<(), Error> {
     let copy = tempfile::tempdir_in(HAPROXY_FOLDER).map_err(Error::on(HAPROXY_FOLDER.as_ref()))?;
     let folder = copy.path().display().to_string();
@@ -123,9 +123,10 @@ fn check_haproxy(host: &str) -> Result<(), Error> {
             "{host} is a load balancer, and lacks HAProxy; {advice}"
         )));
     };
+
     let is_ours = text.lines().next() == HAPROXY_TEMPLATE.lines().next();
-    let serves = |line: &str| matches!(line.split_whitespace().next(), Some("listen" | "frontend"));
-    if !is_ours && text.lines().any(serves) {
+    let mut keywords = text.lines().filter_map(|line| line.split_whitespace().next());
+    if !is_ours && keywords.any(|keyword| matches!(keyword, "listen" | "frontend")) {
         return Err(Error::Other(format!(
             "{file} serves something else, and would be replaced; choose another host with `tercet cluster \
              bundle --load-balancer`, or empty that file"

@@ -135,6 +135,7 @@ impl NewNodes {
                  tercet dev up"
             )));
         }
+
         let mut tier = Tier::new(endpoint, load_balancers);
         tier.add(&self.hosts, &self.zones)?;
         Ok(tier)
@@ -149,10 +150,12 @@ pub(crate) fn init(options: &CommonOptions, init: InitOptions) -> Result<bool, E
         load_balancers.push(first_host.clone());
     }
     let endpoint = init.endpoint.or_else(|| load_balancers.first().cloned()).unwrap_or(first_host);
+
     let name = init.name.or_else(|| Some(init.out.file_name()?.to_str()?.to_owned()));
-    let name = name.filter(|name| !name.is_empty());
-    let name =
-        name.ok_or_else(|| Error::InvalidArgument("name the context with --name".to_owned()))?;
+    let Some(name) = name.filter(|name| !name.is_empty()) else {
+        return Err(Error::InvalidArgument("name the context with --name".to_owned()));
+    };
+
     let hosts = Hosts { name, queue: init.nodes.tier(endpoint, load_balancers)?, app: None };
     hosts.check()?;
     let certificate =
@@ -163,6 +166,7 @@ pub(crate) fn init(options: &CommonOptions, init: InitOptions) -> Result<bool, E
         folder.set_certificate(&QUEUE, &certificate)?;
     }
     let written = folder.write(&hosts)?;
+
     let Tier { endpoint, nodes, .. } = &hosts.queue;
     let mut change = Change::default();
     if nodes.iter().any(|node| node.host == *endpoint) {
@@ -186,6 +190,7 @@ pub(crate) fn update(options: &CommonOptions, update: &BundleOptions) -> Result<
             return Err(Error::Other(format!("this cluster has no payment server; {advice}")));
         }
     };
+
     let removed = tier.remove(&update.remove)?;
     let is_new_cluster = tier.nodes.is_empty();
     let added = tier.add(&update.add, &update.zones)?;
@@ -195,6 +200,7 @@ pub(crate) fn update(options: &CommonOptions, update: &BundleOptions) -> Result<
     if let Some(endpoint) = &update.endpoint {
         tier.endpoint.clone_from(endpoint);
     }
+
     if let Some(file) = &update.certificate {
         folder.set_certificate(server, &read_certificate(file, tier)?)?;
     }
@@ -215,6 +221,7 @@ pub(crate) fn update(options: &CommonOptions, update: &BundleOptions) -> Result<
             ));
         }
     }
+
     let written = folder.write(&hosts)?;
     report(options, &folder, &hosts, &written, &change);
     Ok(true)
@@ -230,6 +237,7 @@ pub(crate) async fn add_payments(
         let advice = "change its hosts with: tercet cluster bundle --app";
         return Err(Error::Other(format!("this cluster has a payment server; {advice}")));
     }
+
     let tier = payments.nodes.tier(payments.site, payments.load_balancer)?;
     let certificate = read_certificate(&payments.certificate, &tier)?;
     hosts.app = Some(tier);
@@ -262,8 +270,10 @@ async fn create_app_key_pair(folder: &Folder, hosts: &Hosts) -> Result<(), Error
     if std::fs::metadata(&file).is_ok_and(|file| file.len() > 0) {
         return Ok(());
     }
+
     // An empty file is the remainder of an interrupted command. `key::create` reports any that stays.
     let _ = std::fs::remove_file(&file);
+
     // The folder names the cluster, so its context may be protected.
     crate::safeguard::announce(hosts.name.clone());
     connection::configure(&CredentialFiles {
@@ -272,16 +282,21 @@ async fn create_app_key_pair(folder: &Folder, hosts: &Hosts) -> Result<(), Error
     })?;
     let cluster =
         ClusterOptions { server: hosts.queue.grpc_addresses(&QUEUE), ..Default::default() };
-    let grant = |pattern: &str| KeyGrant {
+
+    let grants = APP_PATTERNS.map(app_grant).into();
+    let request = CreateKeyRequest { grants, name: "payment server".to_owned(), expires_ms: 0 };
+    key::create(&cluster.queue_channel().await?, &request, Some(&file)).await?;
+    Ok(())
+}
+
+fn app_grant(pattern: &str) -> KeyGrant {
+    KeyGrant {
         pattern: pattern.to_owned(),
         send: true,
         receive: true,
         manage: true,
         ..KeyGrant::default()
-    };
-    let grants = APP_PATTERNS.map(grant).into();
-    let request = CreateKeyRequest { grants, name: "payment server".to_owned(), expires_ms: 0 };
-    key::create(&cluster.queue_channel().await?, &request, Some(&file)).await.map(drop)
+    }
 }
 
 /// What the operator has to do besides an installation of all bundles.
@@ -307,23 +322,55 @@ impl Change {
     }
 
     fn of_members(server: &Server, removed: &[Node], added: &[Node]) -> Self {
-        // A host alone stands for its queue node.
-        let is_app = server.kind == NodeKind::App;
-        let name =
-            |node: &Node| if is_app { server.grpc_address(&node.host) } else { node.host.clone() };
-        let flags = if is_app { "--app --address" } else { "--address" };
+        let flags = if server.kind == NodeKind::App { "--app --address" } else { "--address" };
 
         let mut removed = removed.iter();
         let mut commands = Vec::new();
         for node in added {
             commands.push(match removed.next() {
-                Some(old) => format!("tercet node replace {} {flags} {}", name(old), node.host),
+                Some(old) => format!(
+                    "tercet node replace {} {flags} {}",
+                    name_in_commands(server, old),
+                    node.host
+                ),
                 None => format!("tercet node add {flags} {}", node.host),
             });
         }
-        commands.extend(removed.map(|old| format!("tercet node remove {}", name(old))));
+        commands.extend(
+            removed.map(|old| format!("tercet node remove {}", name_in_commands(server, old))),
+        );
+
         let first_hosts = added.iter().map(|node| node.host.clone()).collect();
         Self { first_hosts, commands, ..Self::default() }
+    }
+
+    /// The command that installs the bundle of a host.
+    fn install_command(&self, folder: &Folder, host: &str) -> String {
+        let flags = self.install_flags;
+        let path = folder.path().display();
+        format!("ssh root@{host} tercet install -{flags} < {path}/bundles/{host}.bundle")
+    }
+
+    /// All commands that the operator runs next, in their order.
+    fn steps(&self, folder: &Folder, context: &str, hosts: &[String]) -> Vec<String> {
+        let (first, rest): (Vec<_>, Vec<_>) = hosts
+            .iter()
+            .partition(|host| self.first_hosts.is_empty() || self.first_hosts.contains(host));
+
+        let mut steps = Vec::new();
+        steps.extend(first.into_iter().map(|host| self.install_command(folder, host)));
+        steps.extend(self.commands.iter().map(|command| format!("{command} --context {context}")));
+        steps.extend(rest.into_iter().map(|host| self.install_command(folder, host)));
+        steps.push(format!("tercet cluster status --wait 2m --context {context}"));
+        steps
+    }
+}
+
+/// A host alone stands for its queue node, so a payment node needs its port.
+fn name_in_commands(server: &Server, node: &Node) -> String {
+    match server.kind {
+        NodeKind::Queue => node.host.clone(),
+        NodeKind::App => server.grpc_address(&node.host),
     }
 }
 
@@ -336,20 +383,7 @@ fn report(
     change: &Change,
 ) {
     let path = folder.path().display();
-    let context = format!(" --context {}", hosts.name);
-    let install = |host: &String| {
-        let flags = change.install_flags;
-        format!("ssh root@{host} tercet install -{flags} < {path}/bundles/{host}.bundle")
-    };
-    let (first, rest): (Vec<_>, Vec<_>) = written
-        .hosts
-        .iter()
-        .partition(|host| change.first_hosts.is_empty() || change.first_hosts.contains(host));
-    let commands = change.commands.iter().map(|command| command.clone() + &context);
-    let mut steps: Vec<String> = first.into_iter().map(install).chain(commands).collect();
-    steps.extend(rest.into_iter().map(install));
-    steps.push(format!("tercet cluster status --wait 2m{context}"));
-
+    let steps = change.steps(folder, &hosts.name, &written.hosts);
     let endpoint = render::public_url(&QUEUE, &hosts.queue);
     let clients =
         if folder.secret(QUEUE.web_certificate_file).exists() { "gRPC clients" } else { "clients" };
@@ -357,7 +391,8 @@ fn report(
     let balancers = hosts.tiers().flat_map(|(_, tier)| tier.load_balancers.clone());
     let balancers = balancers.collect::<Vec<_>>().join(", ");
     let haproxy =
-        if balancers.is_empty() { balancers } else { format!(", and HAProxy on {balancers}") };
+        if balancers.is_empty() { String::new() } else { format!(", and HAProxy on {balancers}") };
+
     let text = format!(
         "The bundles are written, with certificates for a year. The context {} is {usage}.
   endpoint    {endpoint}; {clients} need {path}/ca.crt
@@ -371,6 +406,7 @@ With Tercet's package installed on each host{haproxy}, run:
         hosts.name,
         steps.join("\n  ")
     );
+
     let record = Record::default().with("context", hosts.name.as_str()).with("endpoint", endpoint);
     options.output.result(&text, &record.with("hosts", written.hosts.clone()).with("steps", steps));
     for warning in &change.warnings {

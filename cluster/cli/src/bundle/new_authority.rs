@@ -1,13 +1,12 @@
 //! Replaces the certificate authority in three steps, so that the nodes trust each other throughout.
 
 use std::fs;
-use std::path::Path;
 
 use tercet_net::AUTHORITY_FILE;
 
 use super::folder::Folder;
 use crate::cert::AUTHORITY_DAYS;
-use crate::cert::authority::{AUTHORITY_KEY_FILE, Authority, is_complete, replace_file};
+use crate::cert::authority::{AUTHORITY_KEY_FILE, Authority, is_complete, read_file, replace_file};
 use crate::error::Error;
 
 /// One step. All bundles are installed before the next one.
@@ -30,25 +29,23 @@ pub(super) fn take_step(folder: &Folder, step: Step) -> Result<(), Error> {
         Authority::init(&next, AUTHORITY_DAYS)?;
     }
 
-    let trusted = read(&current, AUTHORITY_FILE)?;
-    let certificate = read(&next, AUTHORITY_FILE)?;
-    let key = read(&next, AUTHORITY_KEY_FILE)?;
+    let trusted = read_file(&current, AUTHORITY_FILE)?;
+    let certificate = read_file(&next, AUTHORITY_FILE)?;
+    let key = read_file(&next, AUTHORITY_KEY_FILE)?;
+
     match step {
         Step::Trust if trusted.contains(&certificate) => Ok(()),
         Step::Trust => replace_file(&current, AUTHORITY_FILE, &(trusted + &certificate)),
         Step::Sign if !trusted.contains(&certificate) => Err(missing_step("trust")),
         Step::Sign => replace_file(&current, AUTHORITY_KEY_FILE, &key),
-        Step::Finish if read(&current, AUTHORITY_KEY_FILE)? != key => Err(missing_step("sign")),
+        Step::Finish if read_file(&current, AUTHORITY_KEY_FILE)? != key => {
+            Err(missing_step("sign"))
+        }
         Step::Finish => {
             replace_file(&current, AUTHORITY_FILE, &certificate)?;
             fs::remove_dir_all(&next).map_err(Error::on(&next))
         }
     }
-}
-
-fn read(folder: &Path, name: &str) -> Result<String, Error> {
-    let path = folder.join(name);
-    fs::read_to_string(&path).map_err(Error::on(&path))
 }
 
 fn missing_step(name: &str) -> Error {

@@ -8,7 +8,8 @@ use toml::Table;
 
 use crate::error::Error;
 
-/// Runs a program, and returns its output. If it fails, the error has that output.
+/// Runs a program, and returns its output. If it exits with a failure, the error is a `Call` with that output as
+/// its reason.
 pub(super) fn run(program: &str, arguments: &[&str]) -> Result<String, Error> {
     run_with_input(program, arguments, "")
 }
@@ -46,5 +47,6 @@ pub(super) fn run_with_variables(
         return Ok(text);
     }
     let reason = text + &String::from_utf8_lossy(&output.stderr);
-    Err(Error::Other(format!("{program} {}: {}", arguments.join(" "), reason.trim())))
+    let what = format!("{program} {}", arguments.join(" "));
+    Err(Error::Call { what, reason: reason.trim().to_owned() })
 }

@@ -51,6 +51,7 @@ pub(super) struct Settings {
     environment: BTreeMap<String, String>,
 }
 
+/// All that the generated files follow from.
 pub(super) struct Renderer<'a> {
     pub(super) hosts: &'a Hosts,
     pub(super) settings: &'a Settings,
@@ -91,6 +92,7 @@ impl Renderer<'_> {
         hosts.extend_from_slice(&tier.load_balancers);
         hosts.sort();
         hosts.dedup();
+
         let request = CertificateRequest { subject, hosts: &hosts, days: CERTIFICATE_DAYS };
         let files = self.authority.sign(&request)?.into_iter();
         Ok(files.map(|(name, text)| (name.to_owned(), text)).collect())
@@ -99,26 +101,12 @@ impl Renderer<'_> {
     fn node(&self, server: &Server, tier: &Tier, node: &Node) -> Result<NodeBundle, Error> {
         let subject = node_name(server.kind, node.number);
         let mut files = self.certificate(&subject, &node.host, tier)?;
-        let mut fixed = Table::new();
-        for (setting, file) in key_files(server) {
+        for (_, file) in key_files(server) {
             files.insert((*file).to_owned(), self.secret(file)?);
-            fixed.insert((*setting).to_owned(), server.path(file).into());
         }
         files.insert(ENVIRONMENT_FILE.to_owned(), self.environment(server, node)?);
-        let member =
-            |node: &Node| (node.number.to_string(), server.grpc_address(&node.host).into());
-        fixed.extend(table([
-            ("node", node.number.cast_signed().into()),
-            ("data", server.data.into()),
-            ("grpc", format!("0.0.0.0:{}", server.grpc_port).into()),
-            ("http", format!("0.0.0.0:{}", server.http_port).into()),
-            ("tls", server.folder.into()),
-            ("member", tier.nodes.iter().map(member).collect::<Table>().into()),
-        ]));
-        if server.kind == NodeKind::Queue {
-            fixed.insert("public-grpc".to_owned(), format!("0.0.0.0:{PUBLIC_GRPC_PORT}").into());
-        }
-        fixed.extend(node.zone.clone().map(|zone| ("zone".to_owned(), zone.into())));
+
+        let fixed = fixed_settings(server, tier, node);
         let (mut settings, given) = match server.kind {
             NodeKind::Queue => (self.queue_defaults(), &self.settings.queue),
             NodeKind::App => (self.app_defaults(tier), &self.settings.app),
@@ -126,6 +114,7 @@ impl Renderer<'_> {
         check_settings(server, given, &fixed)?;
         settings.extend(given.clone());
         settings.extend(fixed);
+
         let load_balancers = tier.load_balancers.clone();
         Ok(NodeBundle { number: node.number, load_balancers, settings, files })
     }
@@ -138,10 +127,13 @@ impl Renderer<'_> {
             ("cluster-name", self.hosts.name.clone().into()),
             ("public-url", public_url(&QUEUE, tier).into()),
         ]);
+
         if has_load_balancer(tier) {
             settings.insert("advertised-grpc-port".to_owned(), LOAD_BALANCER_GRPC_PORT.into());
         }
-        if let Some(app) = self.hosts.app.as_ref().filter(|_| given.contains_key("backup-target")) {
+        if let Some(app) = &self.hosts.app
+            && given.contains_key("backup-target")
+        {
             settings.insert("backup-with".to_owned(), app.grpc_addresses(&APP).into());
         }
         if let Some((_, port)) = given.get("tcp").and_then(|tcp| tcp.as_str()?.rsplit_once(':')) {
@@ -189,10 +181,11 @@ impl Renderer<'_> {
             }
             variables.insert(name, value.clone());
         }
-        let line = |(name, value): (&&str, &String)| {
-            format!("{name}=\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\""))
-        };
-        Ok(lines(variables.iter().map(line)))
+
+        Ok(lines(variables.iter().map(|(name, value)| {
+            let escaped = value.replace('\\', "\\\\").replace('"', "\\\"");
+            format!("{name}=\"{escaped}\"")
+        })))
     }
 
     fn load_balancer(&self, server: &Server, tier: &Tier, host: &str) -> Result<Files, Error> {
@@ -201,13 +194,14 @@ impl Renderer<'_> {
             .iter()
             .filter_map(|name| files.get(*name).cloned())
             .collect();
-        let certificate = if self.secrets.join(server.web_certificate_file).exists()
-            || server.kind == NodeKind::App
-        {
+        // Phones never trust the cluster's own authority.
+        let has_web_certificate = self.secrets.join(server.web_certificate_file).exists();
+        let certificate = if has_web_certificate || server.kind == NodeKind::App {
             self.secret(server.web_certificate_file)?
         } else {
             own.clone()
         };
+
         let expiry_s =
             tercet_tls::check_web_certificate(&certificate, &tier.endpoint).map_err(|reason| {
                 let flags = if server.kind == NodeKind::App {
@@ -285,11 +279,8 @@ impl Renderer<'_> {
     pub(super) fn prometheus(&self) -> Result<Files, Error> {
         let mut jobs = String::new();
         for (server, tier) in self.hosts.tiers() {
-            jobs += &self.scrape_job(
-                server.unit,
-                tier.nodes.iter().map(|node| &node.host),
-                server.http_port,
-            );
+            let hosts = tier.nodes.iter().map(|node| &node.host);
+            jobs += &self.scrape_job(server.unit, hosts, server.http_port);
         }
         let load_balancers = self.hosts.tiers().flat_map(|(_, tier)| &tier.load_balancers);
         jobs +=
@@ -303,7 +294,36 @@ impl Renderer<'_> {
     }
 }
 
-/// The URL of a proxy can have a password.
+/// The settings of a node that the bundle decides, and the operator cannot change.
+fn fixed_settings(server: &Server, tier: &Tier, node: &Node) -> Table {
+    let mut fixed = Table::new();
+    for (setting, file) in key_files(server) {
+        fixed.insert((*setting).to_owned(), server.path(file).into());
+    }
+
+    let members = tier
+        .nodes
+        .iter()
+        .map(|member| (member.number.to_string(), server.grpc_address(&member.host).into()));
+    fixed.extend(table([
+        ("node", node.number.cast_signed().into()),
+        ("data", server.data.into()),
+        ("grpc", format!("0.0.0.0:{}", server.grpc_port).into()),
+        ("http", format!("0.0.0.0:{}", server.http_port).into()),
+        ("tls", server.folder.into()),
+        ("member", members.collect::<Table>().into()),
+    ]));
+
+    if server.kind == NodeKind::Queue {
+        fixed.insert("public-grpc".to_owned(), format!("0.0.0.0:{PUBLIC_GRPC_PORT}").into());
+    }
+    if let Some(zone) = &node.zone {
+        fixed.insert("zone".to_owned(), zone.clone().into());
+    }
+    fixed
+}
+
+/// Whether a variable looks like a secret. A value with `@` may be the URL of a proxy, with its password.
 fn is_secret(variable: &str, value: &str) -> bool {
     ["_KEY", "_SECRET", "_TOKEN", "_PASSWORD"].iter().any(|end| variable.ends_with(end))
         || value.contains('@')
@@ -329,7 +349,7 @@ pub(super) fn is_certificate_file(name: &str) -> bool {
 }
 
 pub(super) fn to_toml(value: &impl Serialize) -> Result<String, Error> {
-    toml::to_string_pretty(value).map_err(|error| Error::Other(error.to_string()))
+    toml::to_string_pretty(value).map_err(Error::from_cause)
 }
 
 /// The secrets that a server gets, with the settings that name them.
@@ -351,28 +371,28 @@ pub(super) const fn key_files(server: &Server) -> &'static [(&'static str, &'sta
 
 /// Refuses a setting that the bundle would not honour.
 fn check_settings(server: &Server, given: &Table, fixed: &Table) -> Result<(), Error> {
-    let refuse = |name: &str, advice: &str| {
-        Err(Error::Other(format!(
-            "settings.toml: {name} cannot be set under [{}]; {advice}",
-            server.kind
-        )))
-    };
     if let Some((name, flag)) = COMMAND_SETTINGS.iter().find(|(name, _)| given.contains_key(*name))
     {
-        return refuse(name, &format!("use {flag}"));
+        return Err(refused_setting(server, name, &format!("use {flag}")));
     }
     if given.get("journal-topic").is_some_and(|topic| topic.as_str() != Some(JOURNAL_TOPIC)) {
-        return refuse("this journal-topic", &format!("the server may use only {JOURNAL_TOPIC:?}"));
+        let advice = format!("the server may use only {JOURNAL_TOPIC:?}");
+        return Err(refused_setting(server, "this journal-topic", &advice));
     }
-    match given.keys().find(|name| fixed.contains_key(*name)) {
-        Some(name) => refuse(name, "the bundle decides it"),
-        None => Ok(()),
+    if let Some(name) = given.keys().find(|name| fixed.contains_key(*name)) {
+        return Err(refused_setting(server, name, "the bundle decides it"));
     }
+    Ok(())
+}
+
+fn refused_setting(server: &Server, name: &str, advice: &str) -> Error {
+    Error::Other(format!("settings.toml: {name} cannot be set under [{}]; {advice}", server.kind))
 }
 
 fn bundle_of<'a>(bundles: &'a mut BTreeMap<String, Bundle>, host: &str) -> &'a mut Bundle {
-    let empty = || Bundle { host: host.to_owned(), ..Bundle::default() };
-    bundles.entry(host.to_owned()).or_insert_with(empty)
+    bundles
+        .entry(host.to_owned())
+        .or_insert_with(|| Bundle { host: host.to_owned(), ..Bundle::default() })
 }
 
 fn table<const N: usize>(entries: [(&str, Value); N]) -> Table {
@@ -383,7 +403,7 @@ fn lines(lines: impl Iterator<Item = String>) -> String {
     lines.map(|line| line + "\n").collect()
 }
 
-/// The error names the line, but does not quote it, because it may hold a secret.
+/// The error names the line, but does not quote it, because it may contain a secret.
 pub(super) fn read_toml<T: serde::de::DeserializeOwned>(file: &Path) -> Result<T, Error> {
     let text = std::fs::read_to_string(file).map_err(Error::on(file))?;
     toml::from_str(&text).map_err(|error| {

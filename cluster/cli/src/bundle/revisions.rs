@@ -16,7 +16,7 @@ use crate::cert::authority::replace_file;
 use crate::error::Error;
 
 const FILE: &str = "revisions";
-/// The folder in which a host keeps those of its last bundle.
+/// The folder in which a host keeps the revisions of its last bundle.
 pub(super) const HOST_FOLDER: &str = "/etc/tercet";
 const HASH_DIGITS: usize = 16;
 
@@ -54,7 +54,7 @@ pub(super) fn secrets_in(folder: &Path) -> Result<String, Error> {
     Ok(content)
 }
 
-/// Those of this host. They are empty before its first installation.
+/// The revisions that this host has installed. They are empty before its first installation.
 pub(super) fn installed() -> Result<Revisions, Error> {
     Ok(toml::from_str(&read_if_present(Path::new(HOST_FOLDER))?).unwrap_or_default())
 }

@@ -25,7 +25,7 @@ const CLOCK_SKEW: Duration = Duration::from_secs(3600);
 /// The name of an authority includes this many bytes of its public key.
 const KEY_ID_BYTES: usize = 8;
 
-/// Whether a directory holds an authority, and not the remains of an interrupted `init`.
+/// Whether a directory contains an authority, and not the remains of an interrupted `init`.
 pub(crate) fn is_complete(directory: &Path) -> bool {
     directory.join(AUTHORITY_KEY_FILE).exists()
 }
@@ -54,7 +54,7 @@ pub struct CertificateRequest<'a> {
 }
 
 impl Authority {
-    /// Creates an authority. Fails if the directory already holds one.
+    /// Creates an authority that is valid for `days`. Fails if the directory already contains one.
     pub fn init(directory: &Path, days: u32) -> Result<(), Error> {
         if is_complete(directory) {
             let name = directory.display();
@@ -62,10 +62,12 @@ impl Authority {
                 format!("{name} already has a certificate authority; use another directory");
             return Err(Error::Other(reason));
         }
-        let key = KeyPair::generate().map_err(|error| to_error(&error))?;
+
+        let key = KeyPair::generate().map_err(Error::from_cause)?;
         let mut params = authority_params(&key);
         set_validity(&mut params, days);
-        let certificate = params.self_signed(&key).map_err(|error| to_error(&error))?;
+        let certificate = params.self_signed(&key).map_err(Error::from_cause)?;
+
         create_directory(directory)?;
         // The key is written last, so that an interrupted `init` can be repeated.
         replace_file(directory, AUTHORITY_FILE, &certificate.pem())?;
@@ -74,13 +76,9 @@ impl Authority {
 
     /// Opens an authority. Fails if a file cannot be read, or the key is invalid.
     pub fn open(directory: &Path) -> Result<Self, Error> {
-        let read = |name: &str| {
-            let path = directory.join(name);
-            fs::read_to_string(&path).map_err(Error::on(&path))
-        };
-        let key =
-            KeyPair::from_pem(&read(AUTHORITY_KEY_FILE)?).map_err(|error| to_error(&error))?;
-        let trusted = read(AUTHORITY_FILE)?;
+        let key = read_file(directory, AUTHORITY_KEY_FILE)?;
+        let key = KeyPair::from_pem(&key).map_err(Error::from_cause)?;
+        let trusted = read_file(directory, AUTHORITY_FILE)?;
         Ok(Self { issuer: Issuer::new(authority_params(&key), key), trusted })
     }
 
@@ -105,16 +103,15 @@ impl Authority {
             let reason = "a client name may contain only lower-case letters, digits and hyphens";
             return Err(Error::Other(reason.to_owned()));
         }
-        let is_reserved =
-            |host: &&String| host.trim_end_matches('.').to_ascii_lowercase().ends_with(".tercet");
-        if let Some(host) = hosts.iter().find(is_reserved) {
+        if let Some(host) = hosts.iter().find(|host| is_reserved(host)) {
             let reason = "names in .tercet are reserved";
             return Err(Error::Other(format!("{host}: {reason}")));
         }
-        let key = KeyPair::generate().map_err(|error| to_error(&error))?;
+
+        let key = KeyPair::generate().map_err(Error::from_cause)?;
         let names: Vec<String> =
             std::iter::once(subject.dns()).chain(hosts.iter().cloned()).collect();
-        let mut params = CertificateParams::new(names).map_err(|error| to_error(&error))?;
+        let mut params = CertificateParams::new(names).map_err(Error::from_cause)?;
         params.distinguished_name.push(DnType::CommonName, subject.to_string());
         // Strict verifiers require this extension, for example that of Python since 3.13.
         params.use_authority_key_identifier_extension = true;
@@ -125,7 +122,8 @@ impl Authority {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         set_validity(&mut params, *days);
-        let certificate = params.signed_by(&key, &self.issuer).map_err(|error| to_error(&error))?;
+
+        let certificate = params.signed_by(&key, &self.issuer).map_err(Error::from_cause)?;
         Ok([
             (AUTHORITY_FILE, self.trusted.clone()),
             (KEY_FILE, key.serialize_pem()),
@@ -140,6 +138,7 @@ fn authority_params(key: &KeyPair) -> CertificateParams {
     // The first byte of every key is the same.
     let id = key.der_bytes().iter().skip(1).take(KEY_ID_BYTES);
     let id: String = id.map(|byte| format!("{byte:02x}")).collect();
+
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, format!("Tercet authority {id}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -154,10 +153,17 @@ fn set_validity(params: &mut CertificateParams, days: u32) {
     params.not_after = epoch + now + Duration::from_secs(u64::from(days) * SECONDS_PER_DAY);
 }
 
-fn to_error(error: &rcgen::Error) -> Error {
-    Error::Other(error.to_string())
+/// Names in this domain identify the nodes and clients of a cluster.
+fn is_reserved(host: &str) -> bool {
+    host.trim_end_matches('.').to_ascii_lowercase().ends_with(".tercet")
 }
 
+pub(crate) fn read_file(directory: &Path, name: &str) -> Result<String, Error> {
+    let path = directory.join(name);
+    fs::read_to_string(&path).map_err(Error::on(&path))
+}
+
+/// Creates a directory and its parents, for their owner only.
 pub(crate) fn create_directory(directory: &Path) -> Result<(), Error> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(Error::on(directory))
 }
@@ -173,11 +179,13 @@ fn install(directory: &Path, files: &[(&str, String)]) -> Result<(), Error> {
         }
         return files.iter().try_for_each(|(name, _)| commit_temporary(directory, name));
     }
+
     let mut temporary = directory.as_os_str().to_owned();
     temporary.push(".new");
     let temporary = Path::new(&temporary);
     // An interrupted `issue` may have left this directory behind.
     ignore_missing(fs::remove_dir_all(temporary)).map_err(Error::on(temporary))?;
+
     create_directory(temporary)?;
     files.iter().try_for_each(|(name, text)| replace_file(temporary, name, text))?;
     fs::rename(temporary, directory).map_err(Error::on(directory))

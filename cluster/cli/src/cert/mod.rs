@@ -59,10 +59,11 @@ pub(crate) fn node_certificates(
     if !directory.authority().exists() {
         return Ok(None);
     }
+
+    let Ok(number) = entry.number().parse() else {
+        return Err(Error::Other(format!("node {:?} has no number", entry.node)));
+    };
     let certificates = directory.certs(&entry.node);
-    let number = entry.number().parse();
-    let number =
-        number.map_err(|_| Error::Other(format!("node {:?} has no number", entry.node)))?;
     renewal::issue_local(directory, &certificates, &node_name(kind, number))?;
     Ok(Some(certificates))
 }

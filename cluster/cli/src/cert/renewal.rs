@@ -18,7 +18,11 @@ const MIN_LOCAL_DAYS: u32 = 30;
 /// Days until the certificate in a directory expires. `None` if it is not valid.
 fn days_left(directory: &Path) -> Option<u64> {
     let certificate = CertReloader::open(directory, None).ok()?;
-    Some(certificate.status().own_seconds_left / SECONDS_PER_DAY)
+    Some(whole_days(certificate.status().own_seconds_left))
+}
+
+const fn whole_days(seconds: u64) -> u64 {
+    seconds / SECONDS_PER_DAY
 }
 
 fn needs_renewal(directory: &Path, within_days: u32) -> bool {
@@ -32,33 +36,33 @@ fn needs_renewal(directory: &Path, within_days: u32) -> bool {
 pub(super) async fn status(options: &CommonOptions, within_days: u64) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
     let entries: Vec<_> = cluster.nodes().map(|(_, entry)| entry.clone()).collect();
-    let (mut records, mut are_all_valid) = (Vec::new(), true);
+
+    let mut records = Vec::new();
+    let mut are_all_valid = true;
     for view in admin::fetch_statuses(&entries).await {
         let certificate = view.reply.as_ref().ok().and_then(|status| status.certificate.as_ref());
-        let days = |seconds: u64| seconds / SECONDS_PER_DAY;
-        let certificate_days = certificate.map(|certificate| days(certificate.seconds_left));
-        let authority_days =
-            certificate.map(|certificate| days(certificate.authority_seconds_left));
-        let balancer_days = certificate.and_then(|it| it.load_balancer_seconds_left).map(days);
+        let certificate_days = certificate.map(|it| whole_days(it.seconds_left));
+        let authority_days = certificate.map(|it| whole_days(it.authority_seconds_left));
+        let balancer_days =
+            certificate.and_then(|it| it.load_balancer_seconds_left).map(whole_days);
         let problem = match (&view.reply, certificate) {
-            (Err(reason), _) => reason.as_str(),
-            (Ok(_), Some(certificate)) => certificate.reload_error.as_str(),
-            (Ok(_), None) => "",
+            (Err(error), _) => error.to_string(),
+            (Ok(_), Some(certificate)) => certificate.reload_error.clone(),
+            (Ok(_), None) => String::new(),
         };
-        let lasts_long_enough = |days: Option<u64>| days.is_none_or(|days| days >= within_days);
-        are_all_valid &= problem.is_empty()
-            && lasts_long_enough(certificate_days)
-            && lasts_long_enough(authority_days)
-            && lasts_long_enough(balancer_days);
-        let record =
-            Record::default().with("node", view.node.as_str()).with("days_left", certificate_days);
-        records.push(
-            record
-                .with("authority_days_left", authority_days)
-                .with("load_balancer_days_left", balancer_days)
-                .with("problem", problem),
-        );
+
+        let mut all_days = [certificate_days, authority_days, balancer_days].into_iter().flatten();
+        are_all_valid &= problem.is_empty() && all_days.all(|days| days >= within_days);
+
+        let record = Record::default()
+            .with("node", view.node.as_str())
+            .with("days_left", certificate_days)
+            .with("authority_days_left", authority_days)
+            .with("load_balancer_days_left", balancer_days)
+            .with("problem", problem.as_str());
+        records.push(record);
     }
+
     options.output.list(&records);
     Ok(are_all_valid)
 }
@@ -72,6 +76,7 @@ pub(super) fn issue_local(
     if !needs_renewal(directory, MIN_LOCAL_DAYS) {
         return Ok(());
     }
+
     let hosts = ["127.0.0.1", "::1", "localhost"].map(str::to_owned);
     let request = CertificateRequest { subject, hosts: &hosts, days: CERTIFICATE_DAYS };
     Authority::open(&local.authority())?.issue(directory, &request)

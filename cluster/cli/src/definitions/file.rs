@@ -20,14 +20,34 @@ use tercet_proto::controls::{SPELLING_PREFIX, setting_of_tag};
 
 use crate::backup::CHECKPOINT_KEY;
 use crate::queue::{DEFAULT_ATTRIBUTE_TYPE, attribute};
-use crate::units;
+use crate::units::{self, UnitError};
 
 pub(super) type Metadata = BTreeMap<String, String>;
 
 const TAG_PREFIX: &str = "tag:";
 const CONTENT_DEDUP_KEY: &str = "sqs:ContentBasedDeduplication";
 pub(crate) const DELIVERY_POLICY_KEY: &str = "sns:DeliveryPolicy";
-const NEEDS_UNIT: &str = "write a text with a unit, such as \"30s\"";
+
+/// Why a key or a value in the file cannot be read.
+#[derive(Debug, thiserror::Error)]
+enum SyntaxError {
+    #[error("write a text with a unit, such as \"30s\"")]
+    UnitMissing,
+    #[error(transparent)]
+    Duration(#[from] UnitError),
+    #[error("unknown field `{0}`, expected one of `{keys}`", keys = QueueKey::names().join("`, `"))]
+    UnknownKey(String),
+}
+
+/// A tag or a key of the metadata that a file must not have. The text follows "queue NAME has".
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReservedKey {
+    #[error("the metadata {0}, which is the server's own; remove it")]
+    Metadata(String),
+    /// Through SQS, this tag stands for a setting.
+    #[error("the tag {tag}; in a file, use {instead}")]
+    Tag { tag: String, instead: String },
+}
 
 /// Queues and topics by their names.
 #[derive(Debug, Default, Deserialize)]
@@ -185,10 +205,11 @@ impl Format {
 struct Seconds(u32);
 
 impl TryFrom<toml::Value> for Seconds {
-    type Error = String;
+    type Error = SyntaxError;
 
-    fn try_from(value: toml::Value) -> Result<Self, String> {
-        units::seconds(value.as_str().ok_or(NEEDS_UNIT)?).map(Self)
+    fn try_from(value: toml::Value) -> Result<Self, SyntaxError> {
+        let text = value.as_str().ok_or(SyntaxError::UnitMissing)?;
+        Ok(Self(units::seconds(text).map_err(UnitError::duration)?))
     }
 }
 
@@ -208,7 +229,7 @@ impl<T: Display> Serialize for Text<T> {
     }
 }
 
-impl<'de, T: FromStr<Err = String>> Deserialize<'de> for Text<T> {
+impl<'de, T: FromStr<Err: Display>> Deserialize<'de> for Text<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         String::deserialize(deserializer)?.parse().map(Self).map_err(D::Error::custom)
     }
@@ -265,7 +286,7 @@ impl<'de> DeserializeSeed<'de> for SingleValue<'_> {
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
         let text = match (toml::Value::deserialize(deserializer)?, &self.attribute.field) {
             (toml::Value::String(text), _) => text,
-            (_, Field::Seconds(_)) => return Err(D::Error::custom(NEEDS_UNIT)),
+            (_, Field::Seconds(_)) => return Err(D::Error::custom(SyntaxError::UnitMissing)),
             (other, _) => other.to_string(),
         };
         self.attribute.set(self.queue, &text).map_err(D::Error::custom)
@@ -293,19 +314,27 @@ enum OtherKey {
     Schedules,
 }
 
-impl TryFrom<String> for QueueKey {
-    type Error = String;
+impl QueueKey {
+    /// All keys that a queue can have.
+    fn names() -> Vec<String> {
+        let mut names: Vec<_> = ATTRIBUTES.iter().map(|it| it.name.to_owned()).collect();
+        let others = OtherKey::value_variants().iter().filter_map(ValueEnum::to_possible_value);
+        names.extend(others.map(|other| other.get_name().to_owned()));
+        names
+    }
+}
 
-    fn try_from(key: String) -> Result<Self, String> {
+impl TryFrom<String> for QueueKey {
+    type Error = SyntaxError;
+
+    fn try_from(key: String) -> Result<Self, SyntaxError> {
         if let Some(attribute) = Attribute::named(&key) {
             return Ok(Self::SingleValue(attribute));
         }
-        <OtherKey as ValueEnum>::from_str(&key, false).map(Self::Other).map_err(|_| {
-            let others = OtherKey::value_variants().iter().filter_map(ValueEnum::to_possible_value);
-            let mut keys: Vec<_> = ATTRIBUTES.iter().map(|it| it.name.to_owned()).collect();
-            keys.extend(others.map(|other| other.get_name().to_owned()));
-            format!("unknown field `{key}`, expected one of `{}`", keys.join("`, `"))
-        })
+        match <OtherKey as ValueEnum>::from_str(&key, false) {
+            Ok(other) => Ok(Self::Other(other)),
+            Err(_) => Err(SyntaxError::UnknownKey(key)),
+        }
     }
 }
 
@@ -330,6 +359,7 @@ impl<'de> Visitor<'de> for QueueVisitor {
                 }
                 QueueKey::Other(other) => other,
             };
+
             match other {
                 OtherKey::DeadLetterQueue => queue.dead_letter_queue = table.next_value()?,
                 OtherKey::DeadLetterAfter => queue.dead_letter_after = table.next_value()?,
@@ -363,39 +393,40 @@ impl QueueDefinition {
         self
     }
 
-    /// Fails with the reason if a tag or a key of the metadata is reserved.
-    pub(super) fn check_keys(&self) -> Result<(), String> {
+    /// Fails if a tag or a key of the metadata is reserved.
+    pub(super) fn check_keys(&self) -> Result<(), ReservedKey> {
         if let Some(key) = self.metadata.keys().find(|key| key.starts_with(SPELLING_PREFIX)) {
-            return Err(format!("the metadata {key}, which is the server's own; remove it"));
+            return Err(ReservedKey::Metadata(key.clone()));
         }
-        self.tags.keys().try_for_each(|tag| {
-            let Some(name) = setting_of_tag(tag) else { return Ok(()) };
+
+        for tag in self.tags.keys() {
+            let Some(name) = setting_of_tag(tag) else { continue };
             let settings: Vec<&str> = tag_attributes().map(|attribute| attribute.name).collect();
-            let setting = match name.strip_prefix("tenant:") {
+            let instead = match name.strip_prefix("tenant:") {
                 Some(tenant) => format!("the setting tenants.{tenant:?}"),
                 None if settings.contains(&name) => format!("the setting {name}"),
                 None => format!("one of {} and tenants", settings.join(", ")),
             };
-            Err(format!("the tag {tag}; in a file, use {setting}"))
-        })
+            return Err(ReservedKey::Tag { tag: tag.clone(), instead });
+        }
+        Ok(())
     }
 
+    /// The definition of an existing queue, without its schedules.
     pub(super) fn of(reply: GetQueueReply) -> Self {
         let mut queue = reply.attributes.unwrap_or_default();
         let policy = queue.dead_letter.take().filter(|policy| !policy.queue.is_empty());
+        let count = policy.as_ref().map(|policy| Count::of(policy.count()));
+
         queue.metadata.retain(|key, _| !key.starts_with(SPELLING_PREFIX) && key != CHECKPOINT_KEY);
+        let content_dedup = queue.metadata.remove(CONTENT_DEDUP_KEY);
+
         Self {
             single_values: Box::new(attributes::single_values(&queue)),
             dead_letter_after: policy.as_ref().map(|policy| policy.max_times),
-            dead_letter_count: policy
-                .as_ref()
-                .map(|policy| Count::of(policy.count()))
-                .unwrap_or_default(),
+            dead_letter_count: count.unwrap_or_default(),
             dead_letter_queue: policy.map(|policy| policy.queue),
-            content_dedup: queue
-                .metadata
-                .remove(CONTENT_DEDUP_KEY)
-                .is_some_and(|text| text == "true"),
+            content_dedup: content_dedup.is_some_and(|text| text == "true"),
             transaction: queue.transaction.map(|policy| Transaction {
                 first_check: Seconds(policy.first_check_s),
                 max_checks: policy.max_checks,
@@ -407,12 +438,14 @@ impl QueueDefinition {
         }
     }
 
-    /// An empty policy removes the present one.
+    /// The attributes for the server. A policy that the file omits is empty, which removes the present one.
     pub(super) fn attributes(&self) -> QueueAttributes {
         let transaction = self.transaction.map(|Transaction { first_check, max_checks }| {
             TransactionPolicy { first_check_s: first_check.0, max_checks }
         });
-        let content_dedup = self.content_dedup.then(|| (CONTENT_DEDUP_KEY, true.to_string()));
+        let content_dedup =
+            if self.content_dedup { Some((CONTENT_DEDUP_KEY, true.to_string())) } else { None };
+
         QueueAttributes {
             dead_letter: Some(DeadLetterPolicy {
                 queue: self.dead_letter_queue.clone().unwrap_or_default(),
@@ -428,7 +461,9 @@ impl QueueDefinition {
 
     /// The attributes for an update of `before`. They omit the tenants that stay the same.
     pub(super) fn update_of(&self, before: &Self) -> QueueAttributes {
-        let (mut update, before) = (self.attributes(), before.attributes());
+        let mut update = self.attributes();
+        let before = before.attributes();
+
         for tenant in before.tenants.keys() {
             // An empty entry removes its tenant.
             update.tenants.entry(tenant.clone()).or_default();
@@ -454,25 +489,31 @@ impl ScheduleDefinition {
     /// The name and the definition of a schedule.
     pub(super) fn of(schedule: Schedule) -> (String, Self) {
         let Schedule { name, cron, time_zone, body, attributes, group } = schedule;
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let entry = |MessageAttribute { name, data_type, value }| {
-            let is_default = data_type == DEFAULT_ATTRIBUTE_TYPE;
-            (if is_default { name } else { format!("{name}:{data_type}") }, text(&value))
-        };
-        let attributes = attributes.into_iter().map(entry).collect();
-        (name, Self { cron, time_zone, body: text(&body), attributes, group })
+        let body = String::from_utf8_lossy(&body).into_owned();
+
+        let attributes =
+            attributes.into_iter().map(|MessageAttribute { name, data_type, value }| {
+                let key = if data_type == DEFAULT_ATTRIBUTE_TYPE {
+                    name
+                } else {
+                    format!("{name}:{data_type}")
+                };
+                (key, String::from_utf8_lossy(&value).into_owned())
+            });
+        (name, Self { cron, time_zone, body, attributes: attributes.collect(), group })
     }
 
     pub(super) fn schedule(&self, name: &str) -> Schedule {
         let Self { cron, time_zone, body, attributes, group } = self.clone();
-        let attributes = attributes.into_iter().map(|(name, value)| attribute(&name, value));
-        let (name, attributes) = (name.to_owned(), attributes.collect());
-        Schedule { name, cron, time_zone, body: body.into(), attributes, group }
+        let attributes =
+            attributes.into_iter().map(|(name, value)| attribute(&name, value)).collect();
+        Schedule { name: name.to_owned(), cron, time_zone, body: body.into(), attributes, group }
     }
 
     /// Writes the attributes as the server returns them: `NAME:String` is `NAME`.
     pub(super) fn completed(&self) -> Self {
-        Self::of(self.schedule("")).1
+        let (_name, definition) = Self::of(self.schedule(""));
+        definition
     }
 }
 
@@ -496,9 +537,11 @@ impl Default for TopicDefinition {
 }
 
 impl TopicDefinition {
+    /// The definition of an existing topic, without its subscriptions.
     pub(super) fn of(reply: GetTopicReply) -> Self {
         let routing = reply.filter() == FilterKind::Routing;
         let mut topic = reply.attributes.unwrap_or_default();
+
         Self {
             routing,
             retention: Seconds(topic.retention_s()),
@@ -506,10 +549,7 @@ impl TopicDefinition {
             signature: Signature::of(topic.signature()),
             dedup_per_group: topic.dedup_per_group(),
             content_dedup: topic.content_dedup(),
-            delivery_policy: topic
-                .metadata
-                .remove(DELIVERY_POLICY_KEY)
-                .and_then(|text| Json::of(&text)),
+            delivery_policy: take_delivery_policy(&mut topic.metadata),
             trace: topic.trace(),
             arn: topic.arn.filter(|arn| !arn.is_empty()),
             tags: take_tags(&mut topic.metadata),
@@ -550,7 +590,8 @@ impl SubscriptionDefinition {
     pub(super) fn is_twin_of(&self, other: &Self) -> bool {
         self.format.is_of_sns()
             && other.format.is_of_sns()
-            && (&self.queue, &self.url) == (&other.queue, &other.url)
+            && self.queue == other.queue
+            && self.url == other.url
     }
 
     pub(super) fn of(mut wire: Subscription) -> Self {
@@ -559,6 +600,7 @@ impl SubscriptionDefinition {
             Some(Endpoint::Url(url)) => (None, Some(url)),
             None => (None, None),
         };
+
         Self {
             queue,
             url,
@@ -567,10 +609,7 @@ impl SubscriptionDefinition {
             filter_scope: Scope::of(wire.filter_scope()),
             retries: Some(Retries::of(wire.strategy())),
             is_unconfirmed: wire.state() != tercet_client::SubscriptionState::Confirmed,
-            delivery_policy: wire
-                .metadata
-                .remove(DELIVERY_POLICY_KEY)
-                .and_then(|text| Json::of(&text)),
+            delivery_policy: take_delivery_policy(&mut wire.metadata),
             filters: wire.filters,
             dead_letter_queue: Some(wire.dead_letter_queue).filter(|queue| !queue.is_empty()),
             metadata: wire.metadata,
@@ -585,17 +624,16 @@ impl SubscriptionDefinition {
     pub(super) fn subscription(&self) -> Subscription {
         let delivery_policy =
             self.delivery_policy.clone().map(|Json(text)| (DELIVERY_POLICY_KEY, text));
+        let queue = self.queue.clone().map(Endpoint::Queue);
+        let url = self.url.clone().map(Endpoint::Url);
+        // An empty policy removes the present one.
+        let filter_policy = self.filter_policy.clone().map(|Json(text)| text).unwrap_or_default();
+
         Subscription {
-            endpoint: self
-                .queue
-                .clone()
-                .map(Endpoint::Queue)
-                .or(self.url.clone().map(Endpoint::Url)),
+            endpoint: queue.or(url),
             format: self.format.wire().into(),
             filters: self.filters.clone(),
-            filter_policy: Some(
-                self.filter_policy.clone().map(|Json(text)| text).unwrap_or_default(),
-            ),
+            filter_policy: Some(filter_policy),
             filter_scope: self.filter_scope.wire().into(),
             strategy: self.retries.unwrap_or_default().wire().into(),
             dead_letter_queue: self.dead_letter_queue.clone().unwrap_or_default(),
@@ -606,6 +644,10 @@ impl SubscriptionDefinition {
     }
 }
 
+fn take_delivery_policy(metadata: &mut Metadata) -> Option<Json> {
+    Json::of(&metadata.remove(DELIVERY_POLICY_KEY)?)
+}
+
 fn take_tags(metadata: &mut Metadata) -> Metadata {
     let tags = metadata.extract_if(.., |key, _| key.starts_with(TAG_PREFIX));
     tags.map(|(key, value)| (key[TAG_PREFIX.len()..].to_owned(), value)).collect()
@@ -613,11 +655,12 @@ fn take_tags(metadata: &mut Metadata) -> Metadata {
 
 /// The server's metadata also has the tags, and one `setting`.
 fn all_metadata(metadata: &Metadata, tags: &Metadata, setting: Option<(&str, String)>) -> Metadata {
-    let tags = tags.iter().map(|(key, value)| (format!("{TAG_PREFIX}{key}"), value.clone()));
-    metadata
-        .clone()
-        .into_iter()
-        .chain(tags)
-        .chain(setting.map(|(key, value)| (key.to_owned(), value)))
-        .collect()
+    let mut all = metadata.clone();
+    for (key, value) in tags {
+        all.insert(format!("{TAG_PREFIX}{key}"), value.clone());
+    }
+    if let Some((key, value)) = setting {
+        all.insert(key.to_owned(), value);
+    }
+    all
 }

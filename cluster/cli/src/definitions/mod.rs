@@ -26,7 +26,7 @@ use self::file::{
     Definitions, Metadata, QueueDefinition, ScheduleDefinition, SubscriptionDefinition,
     TopicDefinition,
 };
-use self::plan::{Change, Transition, plan, settings};
+use self::plan::{Action, Change, Difference, Transition, plan, settings};
 use crate::admin;
 use crate::cluster_dir::NodeKind;
 use crate::connection;
@@ -37,6 +37,7 @@ use crate::output::{Confirmation, Output, Record, note, out, printable};
 use crate::queue::all_queues;
 use crate::schedule::readable_schedules;
 use crate::target::{CommonOptions, all_pages};
+use crate::topic::all_topics;
 
 type ClientResult<T> = Result<T, tercet_client::Error>;
 
@@ -62,6 +63,7 @@ pub(crate) async fn apply(options: &CommonOptions, apply: ApplyOptions) -> Resul
     let client = options.cluster.queue_client().await?;
     let queues: Vec<String> = wanted.queues.keys().cloned().collect();
     let changes = find_changes(&client, wanted, &apply.file, apply.prune).await?;
+
     let reminders = queues.iter().map(|queue| crate::queue::note_overrides(&client, queue));
     stream::iter(reminders).buffered(CONCURRENT_READS).collect::<()>().await;
     if options.output == Output::Json {
@@ -75,7 +77,7 @@ pub(crate) async fn apply(options: &CommonOptions, apply: ApplyOptions) -> Resul
         }
     }
 
-    let deletions = changes.iter().filter(|change| change.verb() == "delete").count();
+    let deletions = changes.iter().filter(|change| change.action() == Action::Delete).count();
     let count = match changes.len() {
         0 => "no changes".to_owned(),
         1 => "1 change".to_owned(),
@@ -94,6 +96,7 @@ pub(crate) async fn apply(options: &CommonOptions, apply: ApplyOptions) -> Resul
         note(&format!("{count} to make"));
         return Ok(changes.is_empty());
     }
+
     if deletions > 0 {
         losses::warn(&losses?);
         apply.confirmation.confirm(&format!(
@@ -123,16 +126,12 @@ async fn find_losses(client: &Client, changes: &[Change]) -> Result<Vec<String>,
                 all.extend(losses::of_queue_deletion(client, name).await?);
             }
             Change::Queue(name, Transition { before: Some(before), after: Some(after) }) => {
-                all.extend(
-                    losses::of_queue_change(client, name, after.update_of(before), Vec::new())
-                        .await?,
-                );
+                let update = after.update_of(before);
+                all.extend(losses::of_queue_change(client, name, update, Vec::new()).await?);
             }
             Change::Topic(name, Transition { before: Some(_), after: Some(after) }) => {
-                all.extend(
-                    losses::of_topic_retention(client, name, after.attributes().retention_s())
-                        .await?,
-                );
+                let retention_s = after.attributes().retention_s();
+                all.extend(losses::of_topic_retention(client, name, retention_s).await?);
             }
             Change::Subscription {
                 topic,
@@ -152,13 +151,15 @@ async fn find_losses(client: &Client, changes: &[Change]) -> Result<Vec<String>,
     Ok(all)
 }
 
-/// Applies a file to the test server with this gRPC address, for `tercet dev --init`.
+/// Applies a file to the test server with this gRPC address, for `tercet dev --init`. Fails if the file is
+/// invalid, or the server refuses a change.
 pub async fn init_dev_server(file: &Path, address: String) -> Result<(), Error> {
     let wanted = read_file(file)?;
     connection::configure_for_dev()?;
     let client = Client::connect(connection::client_config([address]))
         .await
         .map_err(Error::call("connect"))?;
+
     make_changes(&client, &find_changes(&client, wanted, file, false).await?).await
 }
 
@@ -166,47 +167,28 @@ pub async fn init_dev_server(file: &Path, address: String) -> Result<(), Error> 
 /// Returns `false` if it lacks a shard.
 pub(crate) async fn export(options: &CommonOptions) -> Result<bool, Error> {
     let client = options.cluster.queue_client().await?;
-    let nodes = options.cluster.nodes().await?;
-    let views = admin::wait_for_statuses(nodes.of(NodeKind::Queue)).await;
-    let mut dead = admin::known_shards(&views);
-    let replicas = admin::responding(&views).flat_map(|(_, status)| &status.shards);
-    for leader in replicas.filter(|it| it.role() == Role::Leader && !it.cut_off) {
-        dead.remove(&leader.shard);
+    let leaderless = leaderless_shards(options).await?;
+    let (definitions, left_out) =
+        read_server(&client, None, &leaderless).await.map_err(Error::call("export"))?;
+
+    for (name, topic) in &definitions.topics {
+        if topic.subscriptions.values().any(SubscriptionDefinition::is_redacted) {
+            return Err(Error::Other(format!(
+                "the URLs of topic {name} are hidden; export with a key pair that may manage it"
+            )));
+        }
     }
-    let (Definitions { queues, topics }, left_out) =
-        read_server(&client, None, &dead).await.map_err(Error::call("export"))?;
-    let is_redacted = |topic: &TopicDefinition| {
-        topic.subscriptions.values().any(SubscriptionDefinition::is_redacted)
-    };
-    if let Some((name, _)) = topics.iter().find(|(_, topic)| is_redacted(topic)) {
-        return Err(Error::Other(format!(
-            "the URLs of topic {name} are hidden; export with a key pair that may manage it"
-        )));
-    }
-    let queues = queues.iter().map(|(name, queue)| {
-        let schedules = queue.schedules.iter().map(|(name, schedule)| {
-            (name.clone(), without_defaults(schedule, &ScheduleDefinition::default()).into())
-        });
-        let mut table = without_defaults(queue, &QueueDefinition::default().completed(name));
-        table.extend(section("schedules", schedules.collect()));
-        (name.clone(), table.into())
-    });
-    let topics = topics.iter().map(|(name, topic)| {
-        let confirmed =
-            topic.subscriptions.iter().filter(|(_, subscription)| !subscription.is_unconfirmed);
-        let subscriptions = confirmed.map(|(name, own)| {
-            (
-                name.clone(),
-                without_defaults(own, &SubscriptionDefinition::defaults_for(own.format)).into(),
-            )
-        });
-        let mut table = without_defaults(topic, &TopicDefinition::default());
-        table.extend(section("subscriptions", subscriptions.collect()));
-        (name.clone(), table.into())
-    });
-    let file = Table::from_iter(
-        section("queues", queues.collect()).into_iter().chain(section("topics", topics.collect())),
-    );
+
+    let queues = definitions
+        .queues
+        .iter()
+        .map(|(name, queue)| (name.clone(), queue_table(name, queue).into()));
+    let topics =
+        definitions.topics.iter().map(|(name, topic)| (name.clone(), topic_table(topic).into()));
+    let mut file = Table::new();
+    add_section(&mut file, "queues", queues.collect());
+    add_section(&mut file, "topics", topics.collect());
+
     let text =
         if options.output == Output::Json { json!(file).to_string() } else { file.to_string() };
     out(text.trim_end());
@@ -216,8 +198,50 @@ pub(crate) async fn export(options: &CommonOptions) -> Result<bool, Error> {
     Ok(left_out.is_empty())
 }
 
-fn section(name: &str, table: Table) -> Option<(String, toml::Value)> {
-    (!table.is_empty()).then(|| (name.to_owned(), table.into()))
+/// The queue shards that have no leader with a majority.
+async fn leaderless_shards(options: &CommonOptions) -> Result<BTreeSet<u32>, Error> {
+    let nodes = options.cluster.nodes().await?;
+    let views = admin::wait_for_statuses(nodes.of(NodeKind::Queue)).await;
+
+    let mut leaderless = admin::known_shards(&views);
+    let replicas = admin::responding(&views).flat_map(|(_, status)| &status.shards);
+    for leader in replicas.filter(|it| it.role() == Role::Leader && !it.cut_off) {
+        leaderless.remove(&leader.shard);
+    }
+    Ok(leaderless)
+}
+
+fn queue_table(name: &str, queue: &QueueDefinition) -> Table {
+    let mut schedules = Table::new();
+    for (name, schedule) in &queue.schedules {
+        let settings = without_defaults(schedule, &ScheduleDefinition::default());
+        schedules.insert(name.clone(), settings.into());
+    }
+
+    let mut table = without_defaults(queue, &QueueDefinition::default().completed(name));
+    add_section(&mut table, "schedules", schedules);
+    table
+}
+
+fn topic_table(topic: &TopicDefinition) -> Table {
+    let mut subscriptions = Table::new();
+    for (name, subscription) in &topic.subscriptions {
+        if !subscription.is_unconfirmed {
+            let defaults = SubscriptionDefinition::defaults_for(subscription.format);
+            subscriptions.insert(name.clone(), without_defaults(subscription, &defaults).into());
+        }
+    }
+
+    let mut table = without_defaults(topic, &TopicDefinition::default());
+    add_section(&mut table, "subscriptions", subscriptions);
+    table
+}
+
+/// An empty section is left out.
+fn add_section(table: &mut Table, name: &str, section: Table) {
+    if !section.is_empty() {
+        table.insert(name.to_owned(), section.into());
+    }
 }
 
 fn without_defaults<T: Serialize>(definition: &T, defaults: &T) -> Table {
@@ -254,14 +278,14 @@ async fn find_changes(
 }
 
 /// Reads all definitions. With `wanted`, a queue that it lacks is only listed. Also returns what
-/// is left out, because it is in one of the `dead` shards.
+/// is left out, because it is in one of the `leaderless` shards.
 async fn read_server(
     client: &Client,
     wanted: Option<&Definitions>,
-    dead: &BTreeSet<u32>,
+    leaderless: &BTreeSet<u32>,
 ) -> ClientResult<(Definitions, Vec<String>)> {
     let mut queues = all_queues(client, "").await?;
-    let lacking = queues.extract_if(.., |listed| dead.contains(&listed.shard));
+    let lacking = queues.extract_if(.., |listed| leaderless.contains(&listed.shard));
     let mut left_out: Vec<String> = lacking.map(|it| format!("queue {}", it.queue)).collect();
     let queues = stream::iter(queues).map(|listed| async move {
         if wanted.is_some_and(|wanted| !wanted.queues.contains_key(&listed.queue)) {
@@ -269,15 +293,14 @@ async fn read_server(
         }
         read_queue(client, &listed.queue).await.map(|queue| (listed.queue, queue))
     });
-    let topics = all_pages(|after| async move {
-        client.list_topics("", &after, LIST_PAGE_SIZE).await.map(|page| (page.topics, page.next))
-    });
-    let mut topics = topics.await?;
-    let lacking = topics.extract_if(.., |listed| dead.contains(&listed.shard));
+
+    let mut topics = all_topics(client, "").await?;
+    let lacking = topics.extract_if(.., |listed| leaderless.contains(&listed.shard));
     left_out.extend(lacking.map(|listed| format!("topic {}", listed.topic)));
     let topics = stream::iter(topics).map(|listed| async move {
         read_topic(client, &listed.topic).await.map(|topic| (listed.topic, topic))
     });
+
     let definitions = Definitions {
         queues: queues.buffered(CONCURRENT_READS).try_collect().await?,
         topics: topics.buffered(CONCURRENT_READS).try_collect().await?,
@@ -294,44 +317,42 @@ async fn read_queue(client: &Client, name: &str) -> ClientResult<QueueDefinition
 
 async fn read_topic(client: &Client, name: &str) -> ClientResult<TopicDefinition> {
     let mut topic = TopicDefinition::of(client.get_topic(name).await?);
+
     let listed = all_pages(|after| async move {
-        client
-            .list_subscriptions(name, "", (&after, LIST_PAGE_SIZE))
-            .await
-            .map(|page| (page.subscriptions, page.next))
+        let page = client.list_subscriptions(name, "", (&after, LIST_PAGE_SIZE)).await;
+        page.map(|page| (page.subscriptions, page.next))
     });
     for listed in listed.await? {
         let subscription = client.get_subscription(name, &listed.name).await?.subscription;
-        topic
-            .subscriptions
-            .insert(listed.name, SubscriptionDefinition::of(subscription.unwrap_or_default()));
+        let definition = SubscriptionDefinition::of(subscription.unwrap_or_default());
+        topic.subscriptions.insert(listed.name, definition);
     }
     Ok(topic)
 }
 
 async fn make_changes(client: &Client, changes: &[Change]) -> Result<(), Error> {
     for (made, change) in changes.iter().enumerate() {
-        Box::pin(make_change(client, change)).await.map_err(|error| {
-            let reason = if let tercet_client::Error::Refused { text, .. } = error {
-                text
-            } else {
-                error.to_string()
-            };
-            Error::Other(format!(
-                "cannot {} {}: {reason}; {made} of {} changes were made",
-                change.verb(),
-                change.subject(),
-                changes.len()
-            ))
-        })?;
+        let reason = match Box::pin(make_change(client, change)).await {
+            Ok(()) => continue,
+            Err(tercet_client::Error::Refused { text, .. }) => text,
+            Err(error) => error.to_string(),
+        };
+        return Err(Error::Other(format!(
+            "cannot {} {}: {reason}; {made} of {} changes were made",
+            change.verb(),
+            change.subject(),
+            changes.len()
+        )));
     }
     Ok(())
 }
 
+/// The keys of the metadata that a change removes.
+fn removed_keys(before: Metadata, after: &Metadata) -> Vec<String> {
+    before.into_keys().filter(|key| !after.contains_key(key)).collect()
+}
+
 async fn make_change(client: &Client, change: &Change) -> ClientResult<()> {
-    let removed = |before: Metadata, after: &Metadata| {
-        before.into_keys().filter(|key| !after.contains_key(key)).collect()
-    };
     match change {
         Change::Queue(name, Transition { after: None, .. }) => client.delete_queue(name).await,
         Change::Queue(name, Transition { before: None, after: Some(after) }) => {
@@ -339,15 +360,17 @@ async fn make_change(client: &Client, change: &Change) -> ClientResult<()> {
         }
         Change::Queue(name, Transition { before: Some(before), after: Some(after) }) => {
             let attributes = after.update_of(before);
-            let removed = removed(before.attributes().metadata, &attributes.metadata);
+            let removed = removed_keys(before.attributes().metadata, &attributes.metadata);
             client.update_queue(name, attributes, removed).await.map(drop)
         }
+
         Change::Schedule { queue, name, transition: Transition { after: None, .. } } => {
             client.delete_schedule(queue, name).await
         }
         Change::Schedule { queue, name, transition: Transition { after: Some(after), .. } } => {
             client.put_schedule(queue, after.schedule(name)).await.map(drop)
         }
+
         Change::Topic(name, Transition { after: None, .. }) => client.delete_topic(name).await,
         Change::Topic(name, Transition { before: None, after: Some(after) }) => {
             let filter = if after.routing { FilterKind::Routing } else { FilterKind::Tags };
@@ -355,9 +378,10 @@ async fn make_change(client: &Client, change: &Change) -> ClientResult<()> {
         }
         Change::Topic(name, Transition { before: Some(before), after: Some(after) }) => {
             let attributes = after.attributes();
-            let removed = removed(before.attributes().metadata, &attributes.metadata);
+            let removed = removed_keys(before.attributes().metadata, &attributes.metadata);
             client.update_topic(name, attributes, removed).await
         }
+
         Change::Subscription { topic, name, transition: Transition { after: None, .. } } => {
             client.unsubscribe(topic, name).await
         }
@@ -383,7 +407,10 @@ async fn make_change(client: &Client, change: &Change) -> ClientResult<()> {
             let change = SubscriptionChange {
                 filters: Some(subscription.filters.clone()),
                 dead_letter_queue: Some(subscription.dead_letter_queue.clone()),
-                remove_metadata: removed(before.subscription().metadata, &subscription.metadata),
+                remove_metadata: removed_keys(
+                    before.subscription().metadata,
+                    &subscription.metadata,
+                ),
                 subscription,
             };
             client.set_subscription(topic, name, change).await
@@ -394,7 +421,7 @@ async fn make_change(client: &Client, change: &Change) -> ClientResult<()> {
 /// The lines that show a change.
 fn diff(change: &Change) -> Vec<String> {
     let mut lines = vec![format!("{} {}", change.verb(), change.subject())];
-    for (name, before, after) in change.differences() {
+    for Difference { name, before, after } in change.differences() {
         lines.extend(before.map(|value| format!("  - {name} = {value}")));
         lines.extend(after.map(|value| format!("  + {name} = {value}")));
     }
@@ -402,10 +429,9 @@ fn diff(change: &Change) -> Vec<String> {
 }
 
 fn record(change: &Change) -> Record {
-    let settings = change
-        .differences()
-        .into_iter()
-        .map(|(name, before, after)| (name, json!({"before": before, "after": after})));
+    let settings = change.differences().into_iter().map(|Difference { name, before, after }| {
+        (name, json!({"before": before, "after": after}))
+    });
     Record::default()
         .with("action", change.verb())
         .with("subject", change.subject())

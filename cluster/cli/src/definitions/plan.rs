@@ -7,9 +7,38 @@ use serde::Serialize;
 use toml::Table;
 
 use super::file::{
-    Definitions, Metadata, QueueDefinition, ScheduleDefinition, SubscriptionDefinition,
-    TopicDefinition,
+    Definitions, Metadata, QueueDefinition, ReservedKey, ScheduleDefinition,
+    SubscriptionDefinition, TopicDefinition,
 };
+
+/// Why a file cannot be applied: it contradicts itself, or needs a change that the server cannot make.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PlanError {
+    #[error("{subject} needs the queue {queue}; add [queues.{queue:?}]")]
+    QueueMissing { subject: String, queue: String },
+    #[error("queue {queue} has {key}")]
+    ReservedKey { queue: String, key: ReservedKey },
+    #[error("queue {queue} needs both dead-letter-queue and dead-letter-after")]
+    DeadLetterPolicyIncomplete { queue: String },
+    #[error("queue {queue} has content-dedup, so its name must end with .fifo")]
+    ContentDedupWithoutFifo { queue: String },
+    #[error("schedule {name} of queue {queue} needs a cron and a body")]
+    ScheduleIncomplete { queue: String, name: String },
+    #[error("routing of topic {topic} cannot be changed; delete the topic first")]
+    RoutingChanged { topic: String },
+    #[error("{subject} needs either a queue or a url")]
+    EndpointUnclear { subject: String },
+    #[error("{subject} has a url whose path is hidden; give the whole one")]
+    UrlRedacted { subject: String },
+}
+
+/// What a change does to its subject.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Create,
+    Update,
+    Delete,
+}
 
 /// A definition before and after a change. One that is created has none before.
 #[derive(Debug)]
@@ -28,42 +57,57 @@ pub(super) enum Change {
 }
 
 /// A setting with its old and its new value.
-pub(super) type Difference = (String, Option<toml::Value>, Option<toml::Value>);
+pub(super) struct Difference {
+    pub(super) name: String,
+    pub(super) before: Option<toml::Value>,
+    pub(super) after: Option<toml::Value>,
+}
 
 impl<T: Serialize> Transition<T> {
     const fn new(before: Option<T>, after: Option<T>) -> Self {
         Self { before, after }
     }
 
-    const fn verb(&self) -> &'static str {
+    const fn action(&self) -> Action {
         match (&self.before, &self.after) {
-            (None, _) => "create",
-            (_, None) => "delete",
-            _ => "update",
+            (None, _) => Action::Create,
+            (_, None) => Action::Delete,
+            _ => Action::Update,
         }
     }
 
     /// A creation is compared with the `defaults`.
     fn differences(&self, defaults: &T) -> Vec<Difference> {
         let Some(after) = &self.after else { return Vec::new() };
-        let (before, after) =
-            (flat_settings(self.before.as_ref().unwrap_or(defaults)), flat_settings(after));
+        let before = flat_settings(self.before.as_ref().unwrap_or(defaults));
+        let after = flat_settings(after);
+
         let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
         let changed = names.into_iter().filter(|name| before.get(*name) != after.get(*name));
-        let old = |name: &String| before.get(name).filter(|_| self.before.is_some()).cloned();
-        let shown = |name: &str, value: Option<toml::Value>| match value {
-            Some(toml::Value::String(url)) if name == "url" => Some(without_secrets(&url).into()),
-            value => value,
-        };
-        changed
-            .map(|it| (it.clone(), shown(it, old(it)), shown(it, after.get(it).cloned())))
-            .collect()
+        let differences = changed.map(|name| Difference {
+            name: name.clone(),
+            before: if self.before.is_some() { shown_value(&before, name) } else { None },
+            after: shown_value(&after, name),
+        });
+        differences.collect()
+    }
+}
+
+/// The value of a setting, as a plan shows it.
+fn shown_value(settings: &Table, name: &str) -> Option<toml::Value> {
+    match settings.get(name)? {
+        toml::Value::String(url) if name == "url" => Some(without_secrets(url).into()),
+        value => Some(value.clone()),
     }
 }
 
 /// Hides the user, the password and the query of a URL, because a plan ends up in the logs of CI.
 fn without_secrets(url: &str) -> String {
-    let (url, query) = url.split_once('?').map_or((url, ""), |(url, _)| (url, "?***"));
+    let (url, query) = match url.split_once('?') {
+        Some((url, _query)) => (url, "?***"),
+        None => (url, ""),
+    };
+
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     let user = rest.split('/').next().and_then(|authority| authority.rfind('@'));
     match user {
@@ -73,13 +117,21 @@ fn without_secrets(url: &str) -> String {
 }
 
 impl Change {
-    /// `create`, `update` or `delete`.
-    pub(super) const fn verb(&self) -> &'static str {
+    pub(super) const fn action(&self) -> Action {
         match self {
-            Self::Queue(_, transition) => transition.verb(),
-            Self::Schedule { transition, .. } => transition.verb(),
-            Self::Topic(_, transition) => transition.verb(),
-            Self::Subscription { transition, .. } => transition.verb(),
+            Self::Queue(_, transition) => transition.action(),
+            Self::Schedule { transition, .. } => transition.action(),
+            Self::Topic(_, transition) => transition.action(),
+            Self::Subscription { transition, .. } => transition.action(),
+        }
+    }
+
+    /// The action as the output names it.
+    pub(super) const fn verb(&self) -> &'static str {
+        match self.action() {
+            Action::Create => "create",
+            Action::Update => "update",
+            Action::Delete => "delete",
         }
     }
 
@@ -118,162 +170,217 @@ pub(super) fn settings(definition: &impl Serialize) -> Table {
 
 /// The settings, with those of an inner table as `table.key`.
 fn flat_settings(definition: &impl Serialize) -> Table {
-    let flatten = |(name, value)| match value {
-        toml::Value::Table(inner) => {
-            inner.into_iter().map(|(key, value)| (format!("{name}.{key}"), value)).collect()
+    let mut flat = Table::new();
+    for (name, value) in settings(definition) {
+        if let toml::Value::Table(inner) = value {
+            flat.extend(inner.into_iter().map(|(key, value)| (format!("{name}.{key}"), value)));
+        } else {
+            flat.insert(name, value);
         }
-        value => vec![(name, value)],
-    };
-    settings(definition).into_iter().flat_map(flatten).collect()
+    }
+    flat
 }
 
-/// The changes. Without `prunes`, nothing is deleted. Fails with the reason if the file contradicts
-/// itself, or needs a change that the server cannot make.
+/// The changes. Without `prunes`, nothing is deleted.
 pub(super) fn plan(
     mut current: Definitions,
     wanted: Definitions,
     prunes: bool,
-) -> Result<Vec<Change>, String> {
-    let kept = current.queues.keys().filter(|_| !prunes);
-    let queues: BTreeSet<String> = wanted.queues.keys().chain(kept).cloned().collect();
-    let check_queue = |subject: &str, queue: &Option<String>| match queue {
-        Some(queue) if !queues.contains(queue) => {
-            Err(format!("{subject} needs the queue {queue}; add [queues.{queue:?}]"))
-        }
-        _ => Ok(()),
-    };
+) -> Result<Vec<Change>, PlanError> {
+    // The queues that exist after the changes.
+    let mut queues: BTreeSet<String> = wanted.queues.keys().cloned().collect();
+    if !prunes {
+        queues.extend(current.queues.keys().cloned());
+    }
     for (name, queue) in &wanted.queues {
-        check_queue(&format!("queue {name}"), &queue.dead_letter_queue)?;
+        check_queue(&queues, &format!("queue {name}"), queue.dead_letter_queue.as_deref())?;
     }
+
     let mut changes = plan_queues(&mut current.queues, &wanted.queues)?;
-    for (topic, mut after) in wanted.topics {
-        let mut before = current.topics.remove(&topic);
-        let mut present = before
-            .as_mut()
-            .map(|before| std::mem::take(&mut before.subscriptions))
-            .unwrap_or_default();
-        if let Some(before) = &before {
-            if before.routing != after.routing {
-                return Err(format!(
-                    "routing of topic {topic} cannot be changed; delete the topic first"
-                ));
-            }
-            after.arn = after.arn.or(before.arn.clone());
-            keep_metadata(&before.metadata, &mut after.metadata);
-        }
-        let subscriptions = std::mem::take(&mut after.subscriptions);
-        changes.push(Change::Topic(topic.clone(), Transition::new(before, Some(after))));
-        for (name, after) in &subscriptions {
-            let subject = format!("subscription {name} of topic {topic}");
-            if after.queue.is_some() == after.url.is_some() {
-                return Err(format!("{subject} needs either a queue or a url"));
-            }
-            if after.is_redacted() {
-                return Err(format!(
-                    "{subject} has a url whose path is hidden; give the whole one"
-                ));
-            }
-            // SNS allows a subscription to outlive its queue, and an export has it.
-            let is_kept = present.get(name).is_some_and(|before| before.queue == after.queue);
-            check_queue(&subject, &after.queue.clone().filter(|_| !is_kept))
-                .and(check_queue(&subject, &after.dead_letter_queue))?;
-            // A subscription that a program has made through SNS has a random name.
-            let twin = present.iter().find(|(other, before)| {
-                !subscriptions.contains_key(*other) && before.is_twin_of(after)
-            });
-            let name = twin
-                .filter(|_| !present.contains_key(name))
-                .map_or(name, |(other, _)| other)
-                .clone();
-            let (before, mut after) = (present.remove(&name), after.clone().completed());
-            before.iter().for_each(|before| keep_metadata(&before.metadata, &mut after.metadata));
-            changes.push(Change::Subscription {
-                topic: topic.clone(),
-                name,
-                transition: Transition::new(before, Some(after)),
-            });
-        }
-        changes.extend(deletions(&topic, present));
+    for (topic, after) in wanted.topics {
+        let before = current.topics.remove(&topic);
+        changes.extend(plan_topic(&topic, before, after, &queues)?);
     }
+
+    // What is left in `current` is not in the file.
     for (name, mut topic) in current.topics {
         changes.extend(deletions(&name, std::mem::take(&mut topic.subscriptions)));
         changes.push(Change::Topic(name, Transition::new(Some(topic), None)));
     }
-    changes.extend(
-        current
-            .queues
-            .into_iter()
-            .map(|(name, queue)| Change::Queue(name, Transition::new(Some(queue), None))),
-    );
-    changes.retain(|change| match change.verb() {
-        "delete" => prunes,
-        "update" => !change.differences().is_empty(),
-        _ => true,
+    for (name, queue) in current.queues {
+        changes.push(Change::Queue(name, Transition::new(Some(queue), None)));
+    }
+
+    changes.retain(|change| match change.action() {
+        Action::Create => true,
+        Action::Update => !change.differences().is_empty(),
+        Action::Delete => prunes,
     });
     Ok(changes)
+}
+
+/// Fails if `subject` names a queue that is not among `queues`.
+fn check_queue(
+    queues: &BTreeSet<String>,
+    subject: &str,
+    queue: Option<&str>,
+) -> Result<(), PlanError> {
+    match queue {
+        Some(queue) if !queues.contains(queue) => {
+            Err(PlanError::QueueMissing { subject: subject.to_owned(), queue: queue.to_owned() })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The change of a topic, and then those of its subscriptions.
+fn plan_topic(
+    topic: &str,
+    mut before: Option<TopicDefinition>,
+    mut after: TopicDefinition,
+    queues: &BTreeSet<String>,
+) -> Result<Vec<Change>, PlanError> {
+    let wanted = std::mem::take(&mut after.subscriptions);
+    let mut present = BTreeMap::new();
+    if let Some(before) = &mut before {
+        if before.routing != after.routing {
+            return Err(PlanError::RoutingChanged { topic: topic.to_owned() });
+        }
+        present = std::mem::take(&mut before.subscriptions);
+        after.arn = after.arn.or(before.arn.clone());
+        keep_metadata(&before.metadata, &mut after.metadata);
+    }
+    let mut changes = vec![Change::Topic(topic.to_owned(), Transition::new(before, Some(after)))];
+
+    for (name, after) in &wanted {
+        let subject = format!("subscription {name} of topic {topic}");
+        check_subscription(subject, present.get(name), after, queues)?;
+
+        // A subscription that a program has made through SNS has a random name.
+        let twin = present
+            .iter()
+            .find(|(other, before)| !wanted.contains_key(*other) && before.is_twin_of(after));
+        let name = match twin {
+            Some((other, _)) if !present.contains_key(name) => other.clone(),
+            _ => name.clone(),
+        };
+
+        let before = present.remove(&name);
+        let mut after = after.clone().completed();
+        if let Some(before) = &before {
+            keep_metadata(&before.metadata, &mut after.metadata);
+        }
+        let transition = Transition::new(before, Some(after));
+        changes.push(Change::Subscription { topic: topic.to_owned(), name, transition });
+    }
+
+    changes.extend(deletions(topic, present));
+    Ok(changes)
+}
+
+fn check_subscription(
+    subject: String,
+    before: Option<&SubscriptionDefinition>,
+    after: &SubscriptionDefinition,
+    queues: &BTreeSet<String>,
+) -> Result<(), PlanError> {
+    if after.queue.is_some() == after.url.is_some() {
+        return Err(PlanError::EndpointUnclear { subject });
+    }
+    if after.is_redacted() {
+        return Err(PlanError::UrlRedacted { subject });
+    }
+
+    // SNS allows a subscription to outlive its queue, and an export has it.
+    let keeps_queue = before.is_some_and(|before| before.queue == after.queue);
+    if !keeps_queue {
+        check_queue(queues, &subject, after.queue.as_deref())?;
+    }
+    check_queue(queues, &subject, after.dead_letter_queue.as_deref())
 }
 
 /// Takes the wanted queues out of `current`.
 fn plan_queues(
     current: &mut BTreeMap<String, QueueDefinition>,
     wanted: &BTreeMap<String, QueueDefinition>,
-) -> Result<Vec<Change>, String> {
+) -> Result<Vec<Change>, PlanError> {
     let mut existing: BTreeSet<String> = current.keys().cloned().collect();
-    let depth = |name: &String| {
-        std::iter::successors(Some(name), |name| wanted.get(*name)?.dead_letter_queue.as_ref())
-            .take(wanted.len())
-            .count()
-    };
+    // A dead-letter queue comes before the queues that name it.
     let mut names: Vec<&String> = wanted.keys().collect();
-    names.sort_by_cached_key(|name| depth(name));
-    let (mut changes, mut later) = (Vec::new(), Vec::new());
+    names.sort_by_cached_key(|name| dead_letter_depth(wanted, name));
+
+    let mut changes = Vec::new();
+    let mut later = Vec::new();
     for name in names {
-        let (mut before, mut after) = (current.remove(name), wanted[name].clone());
-        after = after.completed(name);
-        after.check_keys().map_err(|reason| format!("queue {name} has {reason}"))?;
-        if after.dead_letter_queue.is_some() != after.dead_letter_after.is_some() {
-            return Err(format!("queue {name} needs both dead-letter-queue and dead-letter-after"));
+        let mut after = wanted[name].clone().completed(name);
+        check_settings(name, &after)?;
+
+        let mut before = current.remove(name);
+        let mut present_schedules = BTreeMap::new();
+        if let Some(before) = &mut before {
+            keep_metadata(&before.metadata, &mut after.metadata);
+            present_schedules = std::mem::take(&mut before.schedules);
         }
-        if after.content_dedup && !name.ends_with(".fifo") {
-            return Err(format!("queue {name} has content-dedup, so its name must end with .fifo"));
-        }
-        before.iter().for_each(|before| keep_metadata(&before.metadata, &mut after.metadata));
-        let present = before.as_mut().map(|before| std::mem::take(&mut before.schedules));
-        later.extend(plan_schedules(name, present.unwrap_or_default(), &after.schedules)?);
+        later.extend(plan_schedules(name, present_schedules, &after.schedules)?);
+
         // Queues that are each other's dead-letter queues get the last policy afterwards.
         if after.dead_letter_queue.as_ref().is_some_and(|queue| !existing.contains(queue)) {
             let complete = after.clone();
-            (after.dead_letter_queue, after.dead_letter_after) = (None, None);
-            later.push(Change::Queue(
-                name.clone(),
-                Transition::new(Some(after.clone()), Some(complete)),
-            ));
+            after.dead_letter_queue = None;
+            after.dead_letter_after = None;
+            let transition = Transition::new(Some(after.clone()), Some(complete));
+            later.push(Change::Queue(name.clone(), transition));
         }
+
         existing.insert(name.clone());
         changes.push(Change::Queue(name.clone(), Transition::new(before, Some(after))));
     }
+
     changes.append(&mut later);
     Ok(changes)
+}
+
+/// The length of the chain of dead-letter queues that begins with `name`. It is bounded, because of cycles.
+fn dead_letter_depth(queues: &BTreeMap<String, QueueDefinition>, name: &str) -> usize {
+    let chain =
+        std::iter::successors(Some(name), |name| queues.get(*name)?.dead_letter_queue.as_deref());
+    chain.take(queues.len()).count()
+}
+
+fn check_settings(name: &str, queue: &QueueDefinition) -> Result<(), PlanError> {
+    if let Err(key) = queue.check_keys() {
+        return Err(PlanError::ReservedKey { queue: name.to_owned(), key });
+    }
+    if queue.dead_letter_queue.is_some() != queue.dead_letter_after.is_some() {
+        return Err(PlanError::DeadLetterPolicyIncomplete { queue: name.to_owned() });
+    }
+    if queue.content_dedup && !name.ends_with(".fifo") {
+        return Err(PlanError::ContentDedupWithoutFifo { queue: name.to_owned() });
+    }
+    Ok(())
 }
 
 fn plan_schedules(
     queue: &str,
     mut present: BTreeMap<String, ScheduleDefinition>,
     wanted: &BTreeMap<String, ScheduleDefinition>,
-) -> Result<Vec<Change>, String> {
-    let change = |name, before, after| Change::Schedule {
-        queue: queue.to_owned(),
-        name,
-        transition: Transition::new(before, after),
-    };
+) -> Result<Vec<Change>, PlanError> {
     let mut changes = Vec::new();
     for (name, after) in wanted {
         if after.cron.is_empty() || after.body.is_empty() {
-            return Err(format!("schedule {name} of queue {queue} needs a cron and a body"));
+            return Err(PlanError::ScheduleIncomplete {
+                queue: queue.to_owned(),
+                name: name.clone(),
+            });
         }
-        changes.push(change(name.clone(), present.remove(name), Some(after.completed())));
+        let transition = Transition::new(present.remove(name), Some(after.completed()));
+        changes.push(Change::Schedule { queue: queue.to_owned(), name: name.clone(), transition });
     }
-    changes.extend(present.into_iter().map(|(name, before)| change(name, Some(before), None)));
+
+    for (name, before) in present {
+        let transition = Transition::new(Some(before), None);
+        changes.push(Change::Schedule { queue: queue.to_owned(), name, transition });
+    }
     Ok(changes)
 }
 
@@ -307,14 +414,11 @@ mod tests {
         subscriptions.for_each(|subscription| *subscription = subscription.clone().completed());
         let describe = |change: &Change| {
             let names: String =
-                change.differences().iter().map(|(name, ..)| format!(" +{name}")).collect();
+                change.differences().iter().map(|it| format!(" +{}", it.name)).collect();
             format!("{} {}{names}", change.verb(), change.subject())
         };
-        Ok(plan(current, parse(wanted)?, prunes)?
-            .iter()
-            .map(describe)
-            .collect::<Vec<_>>()
-            .join("; "))
+        let changes = plan(current, parse(wanted)?, prunes).map_err(|error| error.to_string())?;
+        Ok(changes.iter().map(describe).collect::<Vec<_>>().join("; "))
     }
 
     #[test]

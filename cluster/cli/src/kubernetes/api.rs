@@ -43,13 +43,12 @@ impl Api {
     /// Returns `None` only if the API server says that the secret does not exist.
     pub(super) async fn get(&self, name: &str) -> Result<Option<Files>, Error> {
         let Some(reply) = self.call(Method::GET, name, None).await? else { return Ok(None) };
-        // The parser's error is left out: it could contain a part of the secret.
-        let invalid = || Error::Other(format!("the secret {name} has an entry that is not text"));
-        let secret: Secret = serde_json::from_value(reply).map_err(|_| invalid())?;
+
+        let secret: Secret = serde_json::from_value(reply).map_err(|_| not_text(name))?;
         let mut files = Files::new();
         for (file, encoded) in secret.data {
-            let bytes = BASE64_STANDARD.decode(encoded).map_err(|_| invalid())?;
-            files.insert(file, String::from_utf8(bytes).map_err(|_| invalid())?);
+            let bytes = BASE64_STANDARD.decode(encoded).map_err(|_| not_text(name))?;
+            files.insert(file, String::from_utf8(bytes).map_err(|_| not_text(name))?);
         }
         Ok(Some(files))
     }
@@ -64,8 +63,11 @@ impl Api {
         // Argo CD would prune a secret with the label app.kubernetes.io/instance, and an owner would delete it.
         let metadata = json!({"name": name, "labels": {"tercet.io/release": release}});
         let body = json!({"metadata": metadata, "stringData": files});
-        let created = self.call(Method::POST, name, Some(body)).await?;
-        created.map(drop).ok_or_else(|| Error::Other("the namespace does not exist".to_owned()))
+
+        match self.call(Method::POST, name, Some(body)).await? {
+            Some(_) => Ok(()),
+            None => Err(Error::Other("the namespace does not exist".to_owned())),
+        }
     }
 
     /// Sets these entries in one step, and keeps the others. Creates the secret if it is missing.
@@ -88,12 +90,8 @@ impl Api {
 
     /// The claim `iss` of the tokens that this cluster gives to service accounts.
     pub(super) fn issuer(&self) -> Result<String, Error> {
-        let token = self.token()?;
-        let claims = token.split('.').nth(1).and_then(|it| BASE64_URL_SAFE_NO_PAD.decode(it).ok());
-        let claims = claims.and_then(|claims| serde_json::from_slice::<Value>(&claims).ok());
-        let issuer = claims.as_ref().and_then(|claims| claims.get("iss")?.as_str());
-        let missing = || Error::Other("the service account's token names no issuer".to_owned());
-        issuer.map(str::to_owned).ok_or_else(missing)
+        issuer_of(&self.token()?)
+            .ok_or_else(|| Error::Other("the service account's token names no issuer".to_owned()))
     }
 
     /// It is read each time, because Kubernetes replaces it.
@@ -122,9 +120,11 @@ impl Api {
             &[self.service_account.join("ca.crt")],
         );
         let target = target.map_err(Error::call(&what))?;
+
         let body = body.map(|body| body.to_string()).unwrap_or_default();
         let response = tokio::time::timeout(CALL_TIMEOUT, target.send(method, body.into())).await;
         let response = response.map_err(Error::call(&what))?.map_err(Error::call(&what))?;
+
         let status = response.status();
         let reply: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         if status.is_success() {
@@ -136,6 +136,18 @@ impl Api {
         let message = reply.get("message").and_then(Value::as_str).unwrap_or_default();
         Err(Error::Call { what, reason: format!("{status}: {message}") })
     }
+}
+
+/// It leaves out the parser's error, which could contain a part of the secret.
+fn not_text(secret: &str) -> Error {
+    Error::Other(format!("the secret {secret} has an entry that is not text"))
+}
+
+/// The claim `iss` of a JSON Web Token.
+fn issuer_of(token: &str) -> Option<String> {
+    let payload = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
+    let claims: Value = serde_json::from_slice(&payload).ok()?;
+    Some(claims.get("iss")?.as_str()?.to_owned())
 }
 
 fn variable(name: &str) -> Result<String, Error> {

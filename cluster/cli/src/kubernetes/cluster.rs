@@ -1,9 +1,11 @@
 //! The part of the plan that needs a running cluster: its members, the payment server's key pair, and roles.
 
 use std::collections::BTreeSet;
+use std::str::FromStr;
 
 use tercet_admin::placement::{DIRECTORY, Placement};
 use tercet_proto::admin::v1::{Key, KeyGrant, Trust};
+use tercet_proto::credentials::ROLE_PREFIX;
 
 use super::api::{Api, Files};
 use super::plan::{KeyPair, Node, Plan, Role};
@@ -14,7 +16,7 @@ use crate::output::note;
 use crate::target::CommonOptions;
 use crate::{admin, key, units};
 
-/// The entry of a secret that holds a key pair.
+/// The entry of a secret that contains a key pair.
 const KEY_PAIR_FILE: &str = "key";
 /// Begins the inventory's entry for a role.
 const ROLE_ITEM: &str = "role.";
@@ -28,13 +30,15 @@ pub(super) async fn reconcile(
     plan: &Plan,
 ) -> Result<(), Error> {
     join_nodes(options, plan, NodeKind::Queue).await?;
+
     let channel = options.cluster.queue_channel().await?;
-    let keys = key::list(&channel).await.map_err(|it| Error::call::<&str>("key")(it.message()))?;
+    let keys = key::list(&channel).await.map_err(Error::status("key"))?;
     // The payment nodes cannot start before they have this.
     if let Some(key_pair) = &plan.key_pair {
         create_key_pair(api, plan, key_pair, &keys).await?;
     }
     join_nodes(options, plan, NodeKind::App).await?;
+
     apply_roles(api, plan, &keys).await?;
     tercet(&["cluster", "status", "--wait=0s"]).await.map(drop)
 }
@@ -45,32 +49,37 @@ async fn join_nodes(options: &CommonOptions, plan: &Plan, kind: NodeKind) -> Res
         let cluster = options.cluster.nodes().await?;
         let views = admin::fetch_statuses(cluster.of(kind)).await;
         let directory = Placement::of_directory(views.iter().flat_map(|view| &view.reply));
-        let holders = admin::placement(&views).voters();
-        let Some(members) = directory.shards.get(&DIRECTORY).filter(|_| !holders.is_empty()) else {
-            return Err(Error::Other(format!("the {kind} nodes have no leader yet")));
+        let shard_voters = admin::placement(&views).voters();
+        let members = match directory.shards.get(&DIRECTORY) {
+            Some(members) if !shard_voters.is_empty() => {
+                members.voters.union(&members.learners).cloned().collect()
+            }
+            _ => return Err(Error::Other(format!("the {kind} nodes have no leader yet"))),
         };
-        let members = members.voters.union(&members.learners).cloned().collect();
-        let Some(command) = join_command(node, &members, &holders) else { continue };
+
+        let Some(command) = join_command(node, &members, &shard_voters) else { continue };
         if !views.iter().any(|view| view.node == node.name && view.reply.is_ok()) {
             return Err(Error::Other(format!("node {} has not started yet", node.name)));
         }
+
         note(&format!("running tercet {}", command.join(" ")));
         note(tercet(&command).await?.trim());
     }
     Ok(())
 }
 
-/// The command that gives a node its place, unless it has that. `holders` are the members that hold shards.
+/// The command that gives a node its place, unless it has that. `shard_voters` are the members that are no standbys.
 fn join_command<'a>(
     node: &'a Node,
     members: &BTreeSet<String>,
-    holders: &BTreeSet<String>,
+    shard_voters: &BTreeSet<String>,
 ) -> Option<Vec<&'a str>> {
     let mut command = match node.replaces.iter().find(|old| members.contains(*old)) {
         Some(old) => vec!["node", "replace", old.as_str(), "--yes"],
-        None if holders.contains(&node.name) => return None,
+        None if shard_voters.contains(&node.name) => return None,
         None => vec!["node", "add"],
     };
+
     command.extend(["--address", node.address.as_str()]);
     if NodeEntry::kind_of(&node.name) == NodeKind::App {
         command.push("--app");
@@ -95,6 +104,7 @@ async fn create_key_pair(
         }
         return Ok(());
     }
+
     let pair = tercet(&with_grants(&["key", "create", "--name", name], &wanted.grants)).await?;
     let files = Files::from([(KEY_PAIR_FILE.to_owned(), pair.clone())]);
     if let Err(error) = api.set(name, &plan.release, &files).await {
@@ -119,6 +129,7 @@ async fn apply_roles(api: &Api, plan: &Plan, keys: &[Key]) -> Result<(), Error> 
             api.unset(&plan.inventory, &format!("{ROLE_ITEM}{name}")).await?;
         }
     }
+
     if let Some(trusted) = &plan.service_account_issuer {
         let issuer = api.issuer()?;
         if issuer != *trusted {
@@ -127,6 +138,7 @@ async fn apply_roles(api: &Api, plan: &Plan, keys: &[Key]) -> Result<(), Error> 
             )));
         }
     }
+
     for role in &plan.roles {
         let item = format!("{ROLE_ITEM}{}", role.name);
         if !inventory.contains_key(&item) {
@@ -139,11 +151,11 @@ async fn apply_roles(api: &Api, plan: &Plan, keys: &[Key]) -> Result<(), Error> 
 }
 
 fn find_role<'a>(keys: &'a [Key], name: &str) -> Option<&'a Key> {
-    keys.iter().find(|key| key.id.strip_prefix("role/") == Some(name))
+    keys.iter().find(|key| key.id.strip_prefix(ROLE_PREFIX) == Some(name))
 }
 
 async fn show_kept_flows(role: &str) {
-    let flows = tercet(&["flow", "list", "--creator", &format!("role/{role}")]).await;
+    let flows = tercet(&["flow", "list", "--creator", &format!("{ROLE_PREFIX}{role}")]).await;
     let flows = flows.unwrap_or_else(|error| error.to_string());
     note(&format!("the flows of role {role} go on, until you pause them:\n{flows}"));
 }
@@ -179,6 +191,7 @@ async fn apply_role(role: &Role, stored: Option<&Key>) -> Result<(), Error> {
         note(&format!("the trust of role {name} changed"));
         show_kept_flows(name).await;
     }
+
     let changes = grant_changes(&stored.grants, &role.grants).map_err(Error::call(name))?;
     if !changes.is_empty() {
         tercet(&with_grants(&["role", "grant", name, KEEP_FLOWS], &changes)).await?;
@@ -188,9 +201,13 @@ async fn apply_role(role: &Role, stored: Option<&Key>) -> Result<(), Error> {
     Ok(())
 }
 
-/// The values of `--grant` that turn the stored grants into the wanted ones.
-fn grant_changes(stored: &[KeyGrant], wanted: &[String]) -> Result<Vec<String>, String> {
+/// The values of `--grant` that turn the stored grants into the wanted ones. Fails if one of those is invalid.
+fn grant_changes(
+    stored: &[KeyGrant],
+    wanted: &[String],
+) -> Result<Vec<String>, <KeyGrant as FromStr>::Err> {
     let wanted: Vec<KeyGrant> = wanted.iter().map(|it| it.parse()).collect::<Result<_, _>>()?;
+
     let removed = stored.iter().filter(|old| wanted.iter().all(|new| new.pattern != old.pattern));
     let changed = wanted.iter().filter(|new| !stored.contains(new));
     let removals = removed.map(|old| format!("{}=", old.pattern));

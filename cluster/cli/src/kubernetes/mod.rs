@@ -45,6 +45,7 @@ pub(crate) async fn run(options: &CommonOptions, pod: KubernetesOptions) -> Resu
     let text = std::fs::read(&pod.plan).map_err(Error::on(&pod.plan))?;
     let plan = serde_json::from_slice(&text).map_err(Error::call(&path_text(&pod.plan)))?;
     let api = Api::new(&pod.service_account)?;
+
     tokio::select! {
         result = Box::pin(follow(options, &api, &plan, &pod.state)) => result,
         _ = interruption() => Ok(true),
@@ -61,6 +62,7 @@ async fn follow(
     let ready = state.join(READY_FILE);
     let mut is_cluster_done = false;
     let mut last_report = String::new();
+
     loop {
         let mut result = secrets::reconcile(api, plan, state).await;
         // Later the operator may change the cluster by hand, as when removing a node.
@@ -68,6 +70,7 @@ async fn follow(
             result = Box::pin(cluster::reconcile(options, api, plan)).await;
             is_cluster_done = result.is_ok();
         }
+
         let (report, pause) = match result {
             Ok(()) => {
                 std::fs::write(&ready, "").map_err(Error::on(&ready))?;
@@ -80,6 +83,7 @@ async fn follow(
                 (format!("not ready: {error}"), PLAN_RETRY_INTERVAL)
             }
         };
+
         if report != last_report {
             note(&report);
             last_report = report;
@@ -96,6 +100,7 @@ async fn tercet(arguments: &[&str]) -> Result<String, Error> {
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
     let output = command.output().await.map_err(Error::call(&what))?;
+
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() {
         return Ok(printed);

@@ -34,6 +34,7 @@ pub(super) async fn reconcile(api: &Api, plan: &Plan, state: &Path) -> Result<()
     if let Some(authority) = &plan.authority {
         issue_certificates(api, plan, authority, state).await?;
     }
+
     let operator = api.get(&plan.operator).await?.ok_or_else(|| missing(&plan.operator))?;
     write_files(&state.join("operator"), &plan.operator, &operator, &CERTIFICATE_FILES)?;
 
@@ -64,6 +65,7 @@ async fn get_or_create(
 ) -> Result<Files, Error> {
     let item = format!("secret.{name}");
     let is_listed = api.get(&plan.inventory).await?.is_some_and(|it| it.contains_key(&item));
+
     let files = match (api.get(name).await?, create) {
         (Some(files), _) => files,
         (None, Creation::Never) => return Err(missing(name)),
@@ -80,6 +82,7 @@ async fn get_or_create(
             files
         }
     };
+
     if create == Creation::Once && !is_listed {
         api.set(&plan.inventory, &plan.release, &Files::from([(item, "seen".to_owned())])).await?;
     }
@@ -103,6 +106,7 @@ async fn issue_certificates(
     write_files(&ca, &authority.secret, &signer, &AUTHORITY_FILES)?;
     let key = rcgen::KeyPair::from_pem(entry(&authority.secret, &signer, AUTHORITY_KEY_FILE)?);
     let public_key = key.map_err(Error::call(&authority.secret))?.public_key_pem();
+
     for certificate in &authority.certificates {
         let name = &certificate.secret;
         let directory = work.path().join(name);
@@ -131,6 +135,7 @@ async fn issue_certificates(
         api.set(name, &plan.release, &files).await?;
         note(&format!("certificate {name} issued"));
     }
+
     for name in &authority.retired {
         api.delete(name).await?;
     }
@@ -153,6 +158,7 @@ fn is_current(
             wanted.secret
         )));
     }
+
     write_files(directory, &wanted.secret, stored, &CERTIFICATE_FILES)?;
     let seconds_left = CertReloader::open(directory, None).map(|it| it.status().own_seconds_left);
     Ok(has_same_authorities

@@ -50,6 +50,7 @@ pub(super) async fn start(directory: &ClusterDir, cluster: &ClusterFile) -> Resu
     if cluster.sqs_port.is_none() || process(directory).is_some_and(|it| it.is_running()) {
         return Ok(());
     }
+
     let log = directory.log(NAME);
     // The line of an earlier balancer must not be taken for that of the new one.
     fs::write(&log, "").map_err(Error::on(&log))?;
@@ -58,6 +59,7 @@ pub(super) async fn start(directory: &ClusterDir, cluster: &ClusterFile) -> Resu
     let mut child = spawn(&mut command, directory, &log)?;
     let pid_file = pid_file(directory);
     fs::write(&pid_file, child.id().unwrap_or(0).to_string()).map_err(Error::on(&pid_file))?;
+
     let until = Instant::now() + READY_TIMEOUT;
     while matches!(child.try_wait(), Ok(None)) && Instant::now() < until {
         if fs::read_to_string(&log).is_ok_and(|text| text.lines().any(|line| line == LISTENING)) {
@@ -79,7 +81,7 @@ pub(super) async fn stop(directory: &ClusterDir) {
     }
 }
 
-/// Is the balancer, for as long as the cluster has a running node.
+/// Runs the balancer, for as long as the cluster has a running node. Fails if a port is in use.
 pub(crate) async fn serve(directory: &ClusterDir) -> Result<(), Error> {
     let cluster = directory.cluster()?;
     let endpoints: [(Option<u16>, Backend); 2] = [
@@ -106,7 +108,9 @@ pub(crate) async fn serve(directory: &ClusterDir) -> Result<(), Error> {
 async fn accept(listener: TcpListener, directory: ClusterDir, backend: Backend) {
     loop {
         match listener.accept().await {
-            Ok((client, _)) => drop(tokio::spawn(forward(client, directory.clone(), backend))),
+            Ok((client, _)) => {
+                tokio::spawn(forward(client, directory.clone(), backend));
+            }
             Err(error) => {
                 note(&format!("no connection can be accepted: {error}"));
                 sleep(CHECK_INTERVAL).await;
@@ -136,6 +140,7 @@ async fn connect(cluster: &ClusterFile, backend: Backend) -> Option<(&NodeEntry,
         let Some(address) = backend(node) else { continue };
         probes.push(async move { (node, address, Probe::Readiness.succeeds(node).await) });
     }
+
     let mut unready = Vec::new();
     while let Some((node, address, is_ready)) = probes.next().await {
         if is_ready && let Ok(stream) = TcpStream::connect(address).await {
@@ -143,6 +148,7 @@ async fn connect(cluster: &ClusterFile, backend: Backend) -> Option<(&NodeEntry,
         }
         unready.push((node, address));
     }
+
     for (node, address) in unready {
         if let Ok(stream) = TcpStream::connect(address).await {
             return Some((node, stream));

@@ -39,29 +39,20 @@ pub(super) fn launch(
 ) -> Result<u32, Error> {
     check_format_version(directory, cluster)?;
     let binary = binary(kind)?;
-    let (data, log) = (directory.data(&entry.node), directory.log(&entry.node));
+
+    let data = directory.data(&entry.node);
     fs::create_dir_all(&data).map_err(Error::on(&data))?;
-    let key = Some(directory.operator_key()).filter(|key| key.exists());
-    let cluster_key = Some(directory.cluster_key()).filter(|key| key.exists());
-    let certs = cert::node_certificates(directory, kind, entry)?;
-    let security = Security { certs, key, cluster_key };
+    let security = Security {
+        key: Some(directory.operator_key()).filter(|key| key.exists()),
+        cluster_key: Some(directory.cluster_key()).filter(|key| key.exists()),
+        certs: cert::node_certificates(directory, kind, entry)?,
+    };
+
     let mut command = Command::new(&binary);
-    // The settings of a local cluster are in its directory.
-    command.env_remove("TERCET_CONFIG");
-    // Paths are made absolute, because the node has another working directory than this command.
-    for variable in PATH_VARIABLES {
-        let value = std::env::var_os(variable).unwrap_or_default();
-        if let Ok(Location::Directory(_)) = value.to_string_lossy().parse() {
-            command
-                .env(variable, std::path::absolute(&value).map_err(Error::on(Path::new(&value)))?);
-        }
-    }
-    add_backup_settings(&mut command, cluster, &security);
-    // A local cluster has no load balancer to wait for, unless the user sets the variable.
-    if std::env::var_os(SHUTDOWN_DELAY_VARIABLE).is_none() {
-        command.env(SHUTDOWN_DELAY_VARIABLE, "0");
-    }
+    set_variables(&mut command, cluster, &security)?;
     command.arg("server").args(arguments(cluster, kind, entry, &security)).arg("--data").arg(&data);
+
+    let log = directory.log(&entry.node);
     let child = spawn(&mut command, directory, &log)?;
     child.id().ok_or_else(|| Error::NotReady {
         node: entry.node.clone(),
@@ -70,17 +61,48 @@ pub(super) fn launch(
     })
 }
 
+fn set_variables(
+    command: &mut Command,
+    cluster: &ClusterFile,
+    security: &Security,
+) -> Result<(), Error> {
+    // The settings of a local cluster are in its directory.
+    command.env_remove("TERCET_CONFIG");
+
+    // Paths are made absolute, because the node has another working directory than this command.
+    for variable in PATH_VARIABLES {
+        let value = std::env::var_os(variable).unwrap_or_default();
+        if let Ok(Location::Directory(_)) = value.to_string_lossy().parse() {
+            let path = std::path::absolute(&value).map_err(Error::on(Path::new(&value)))?;
+            command.env(variable, path);
+        }
+    }
+    add_backup_settings(command, cluster, security);
+
+    // A local cluster has no load balancer to wait for, unless the user sets the variable.
+    if std::env::var_os(SHUTDOWN_DELAY_VARIABLE).is_none() {
+        command.env(SHUTDOWN_DELAY_VARIABLE, "0");
+    }
+    Ok(())
+}
+
 /// One backup covers both servers, under the cluster key unless the user names another.
 fn add_backup_settings(command: &mut Command, cluster: &ClusterFile, security: &Security) {
-    let is_set = |variable| std::env::var_os(variable).is_some_and(|value| !value.is_empty());
-    if is_set(BACKUP_TARGET_VARIABLE)
-        || cluster.queue_flags.iter().any(|flag| flag.starts_with("--backup-target"))
-    {
+    let has_target_flag =
+        cluster.queue_flags.iter().any(|flag| flag.starts_with("--backup-target"));
+    if is_set(BACKUP_TARGET_VARIABLE) || has_target_flag {
         command.env("TERCET_BACKUP_WITH", cluster.addresses(NodeKind::App).join(","));
     }
-    if let Some(key) = security.cluster_key.as_ref().filter(|_| !is_set(BACKUP_KEY_VARIABLE)) {
+
+    if let Some(key) = &security.cluster_key
+        && !is_set(BACKUP_KEY_VARIABLE)
+    {
         command.env(BACKUP_KEY_VARIABLE, key);
     }
+}
+
+fn is_set(variable: &str) -> bool {
+    std::env::var_os(variable).is_some_and(|value| !value.is_empty())
 }
 
 /// Fails if all data of the cluster has another format version. Each node would refuse its own data
@@ -93,9 +115,11 @@ pub(crate) fn check_format_version(
         fs::read_to_string(directory.data(&entry.node).join(IDENTITY_FILE)).ok()
     });
     let versions: Vec<u8> = identities.filter_map(|text| format_version_of(&text)).collect();
-    let Some(found) = versions.first().filter(|_| !versions.contains(&FORMAT_VERSION)) else {
+    let Some(found) = versions.first() else { return Ok(()) };
+    if versions.contains(&FORMAT_VERSION) {
         return Ok(());
-    };
+    }
+
     Err(Error::Other(format!(
         "the cluster in {} has format version {found}, but this build reads only version \
          {FORMAT_VERSION}: use the build that wrote it, delete the directory, or choose another \
@@ -114,6 +138,7 @@ pub(super) fn spawn(
     let stderr = stdout.try_clone().map_err(Error::on(log))?;
     let program = PathBuf::from(command.as_std().get_program());
     close_inherited_on_exec().map_err(Error::on(Path::new(OPEN_FILES_DIR)))?;
+
     command
         .current_dir(directory.path())
         .stdin(Stdio::null())
@@ -178,6 +203,7 @@ fn arguments(
     if let Some(zone) = cluster.zone_of(entry) {
         add("--zone", &zone);
     }
+
     match kind {
         NodeKind::Queue => {
             add("--shards", &cluster.queue_shards.unwrap_or(SHARDS).to_string());
@@ -208,6 +234,7 @@ fn arguments(
             arguments.push("--open-registration".to_owned());
         }
     }
+
     let flags = if kind == NodeKind::Queue { &cluster.queue_flags } else { &cluster.app_flags };
     arguments.extend_from_slice(flags);
     arguments
@@ -221,25 +248,30 @@ pub(crate) fn binary(kind: NodeKind) -> Result<PathBuf, Error> {
     if path.is_file() {
         return Ok(path);
     }
-    let (path, name) = (path.display(), binary_name(kind));
+
+    let path = path.display();
+    let name = binary_name(kind);
     let reason = format!("{path} not found; build it with: cargo build --release -p {name}");
     Err(Error::Other(reason))
 }
 
 /// The last lines of a log.
 pub(crate) fn tail(log: &Path) -> String {
-    let read = || -> std::io::Result<String> {
-        let mut file = File::open(log)?;
-        let length = file.metadata()?.len();
-        file.seek(SeekFrom::Start(length.saturating_sub(LOG_TAIL_BYTES)))?;
-        let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes)?;
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
-    };
-    let text = read().unwrap_or_else(|error| format!("{}: {error}", log.display()));
+    let text = read_end(log).unwrap_or_else(|error| format!("{}: {error}", log.display()));
     let lines: Vec<&str> = text.lines().collect();
-    let last_lines = lines.get(lines.len().saturating_sub(LOG_TAIL_LINES)..).unwrap_or_default();
+    let last_lines = &lines[lines.len().saturating_sub(LOG_TAIL_LINES)..];
     last_lines.iter().map(|line| format!("  {line}")).collect::<Vec<_>>().join("\n")
+}
+
+/// The last [`LOG_TAIL_BYTES`] of a file.
+fn read_end(path: &Path) -> std::io::Result<String> {
+    let mut file = File::open(path)?;
+    let length = file.metadata()?.len();
+    file.seek(SeekFrom::Start(length.saturating_sub(LOG_TAIL_BYTES)))?;
+
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Starts and stops local clusters: clusters with nodes that are background processes on this
 //! machine. Queue nodes run the queue server, and app nodes run the payment server. The cluster's
-//! directory ([`ClusterDir`]) holds the list of nodes, their data and their logs.
+//! directory ([`ClusterDir`]) contains the list of nodes, their data and their logs.
 //!
 //! ```text
 //!  up, start ──> launch ──> process ──> wait until /readyz succeeds
@@ -130,7 +130,8 @@ pub async fn up(
             pid: node.pid,
         });
     }
-    // It outlives killed nodes for a few seconds.
+
+    // The balancer outlives killed nodes for a few seconds.
     balancer::stop(directory).await;
     add_missing_nodes(&mut cluster, options)?;
     let ServerFlags { queue_flags, app_flags } = &options.flags;
@@ -139,12 +140,11 @@ pub async fn up(
     }
 
     let former_flags = flags_of(&cluster);
-    for (kept, given) in
-        [(&mut cluster.queue_flags, queue_flags), (&mut cluster.app_flags, app_flags)]
-    {
-        if !given.is_empty() {
-            kept.clone_from(given);
-        }
+    if !queue_flags.is_empty() {
+        cluster.queue_flags.clone_from(queue_flags);
+    }
+    if !app_flags.is_empty() {
+        cluster.app_flags.clone_from(app_flags);
     }
 
     if let Err(error) = start_all(directory, &mut cluster).await {
@@ -176,31 +176,23 @@ fn add_missing_nodes(
     cluster: &mut ClusterFile,
     options: &LocalClusterOptions,
 ) -> Result<(), Error> {
-    let existing_nodes = u64::try_from(cluster.queue.len()).unwrap_or(u64::MAX);
-    let is_new = existing_nodes == 0;
-    let nodes = options.nodes.unwrap_or(if is_new { DEFAULT_NODES } else { existing_nodes });
-    let shards = cluster.queue_shards.unwrap_or(SHARDS);
+    let is_new = cluster.queue.is_empty();
     let adds_app = options.app && cluster.app.is_empty();
-    let existing_app_nodes = u64::try_from(cluster.app.len()).unwrap_or(u64::MAX);
-    let app_nodes = options.app_nodes.unwrap_or(if adds_app { nodes } else { existing_app_nodes });
-    let sets = cluster.sets.unwrap_or(SHARDS);
-    let changes = [
-        (app_nodes != existing_app_nodes && !adds_app, "number of app nodes"),
-        (options.sets.is_some_and(|wanted| wanted != sets) && !adds_app, "first number of sets"),
-        (options.zones.is_some() && options.zones != cluster.zones, "zones"),
-        (nodes != existing_nodes, "number of nodes"),
-        (options.queue_shards.is_some_and(|wanted| wanted != shards), "first number of shards"),
-        (options.base_port.is_some() && !adds_app, "ports"),
-    ];
-    if let Some((_, what)) = changes.iter().find(|(is_changed, _)| *is_changed && !is_new) {
+    if !is_new && let Some(what) = changed_layout(cluster, options, adds_app) {
         let advice = "use another --dir for a new cluster";
         return Err(Error::Other(format!(
             "the {what} of an existing cluster cannot change; {advice}"
         )));
     }
-    let count = |nodes| usize::try_from(nodes).unwrap_or(usize::MAX);
-    let queue_ports = if is_new { PORTS_PER_QUEUE_NODE * count(nodes) } else { 0 };
-    let app_ports = if adds_app { PORTS_PER_APP_NODE * count(app_nodes) } else { 0 };
+
+    let nodes = if is_new {
+        options.nodes.map_or(to_usize(DEFAULT_NODES), to_usize)
+    } else {
+        cluster.queue.len()
+    };
+    let app_nodes = options.app_nodes.map_or(nodes, to_usize);
+    let queue_ports = if is_new { PORTS_PER_QUEUE_NODE * nodes } else { 0 };
+    let app_ports = if adds_app { PORTS_PER_APP_NODE * app_nodes } else { 0 };
     let needs_sqs_port = is_new && options.sqs_port.is_none();
     let needs_grpc_port = is_new && options.grpc_port.is_none();
     let endpoint_ports = usize::from(needs_sqs_port) + usize::from(needs_grpc_port);
@@ -213,7 +205,8 @@ fn add_missing_nodes(
     let mut ports = ports.into_iter();
 
     if is_new {
-        (cluster.queue_shards, cluster.zones) = (options.queue_shards, options.zones);
+        cluster.queue_shards = options.queue_shards;
+        cluster.zones = options.zones;
         cluster.queue =
             (1..=nodes).map(|number| new_node(number.to_string(), &mut ports)).collect();
     }
@@ -223,6 +216,36 @@ fn add_missing_nodes(
             (1..=app_nodes).map(|number| new_node(format!("a{number}"), &mut ports)).collect();
     }
     Ok(())
+}
+
+/// What the options would change of an existing cluster, in words.
+fn changed_layout(
+    cluster: &ClusterFile,
+    options: &LocalClusterOptions,
+    adds_app: bool,
+) -> Option<&'static str> {
+    let shards = cluster.queue_shards.unwrap_or(SHARDS);
+    let sets = cluster.sets.unwrap_or(SHARDS);
+
+    if !adds_app && options.app_nodes.is_some_and(|wanted| to_usize(wanted) != cluster.app.len()) {
+        Some("number of app nodes")
+    } else if !adds_app && options.sets.is_some_and(|wanted| wanted != sets) {
+        Some("first number of sets")
+    } else if options.zones.is_some() && options.zones != cluster.zones {
+        Some("zones")
+    } else if options.nodes.is_some_and(|wanted| to_usize(wanted) != cluster.queue.len()) {
+        Some("number of nodes")
+    } else if options.queue_shards.is_some_and(|wanted| wanted != shards) {
+        Some("first number of shards")
+    } else if !adds_app && options.base_port.is_some() {
+        Some("ports")
+    } else {
+        None
+    }
+}
+
+fn to_usize(count: u64) -> usize {
+    usize::try_from(count).unwrap_or(usize::MAX)
 }
 
 /// A node that has not started yet. It takes as many of `ports` as its kind needs.
@@ -247,6 +270,7 @@ async fn start_all(directory: &ClusterDir, cluster: &mut ClusterFile) -> Result<
         cluster.set_pid(&entry.node, pid);
     }
     directory.write(cluster)?;
+
     balancer::start(directory, cluster).await?;
     ready::wait_until_all_ready(directory, cluster).await
 }
@@ -263,11 +287,12 @@ pub(crate) async fn kill(
     Ok(node)
 }
 
-/// As [`kill`], for a node given by name.
+/// As [`kill`], for a node given by name. Errors: `NodeNotFound`, `NodeNotRunning`, `NodeStillExiting`.
 pub async fn kill_node(directory: &ClusterDir, name: &str, signal: Signal) -> Result<(), Error> {
     let cluster = directory.cluster()?;
     let (kind, entry) = cluster.find(name)?;
     let process = Process::of(directory, kind, entry);
+
     process.signal(signal)?;
     if signal == Signal::KILL && !process.wait_for_exit(KILL_TIMEOUT).await {
         return Err(Error::NodeStillExiting { node: entry.node.clone(), pid: entry.pid });
@@ -286,11 +311,13 @@ async fn resolve(directory: &ClusterDir, target: &NodeSelector) -> Result<String
     if cluster.of(kind).is_empty() {
         return Err(Error::NoApp);
     }
+
     let views = admin::fetch_statuses(cluster.of(kind)).await;
     admin::leader_of(&views, FIRST_SHARD).ok_or(Error::NoLeader { shard })
 }
 
-/// The name of the node that the selector matches. Waits until the selected shard has a leader.
+/// The name of the node that the selector matches. Waits until the selected shard has a leader, and fails with
+/// `NoLeader` after [`READY_TIMEOUT`].
 pub async fn wait_for_leader(
     directory: &ClusterDir,
     target: &NodeSelector,
@@ -305,25 +332,30 @@ pub async fn wait_for_leader(
 }
 
 /// Starts a stopped node with its data and addresses. Returns when it is ready.
+///
+/// Errors: `NodeNotFound`, `NodeRunning`, `NodeStillExiting`, `NotReady`.
 pub(crate) async fn start(directory: &ClusterDir, name: &str) -> Result<NodeEntry, Error> {
     let (kind, entry) = {
         let _lock = directory.lock()?;
         let mut cluster = directory.cluster()?;
         let (kind, entry) = cluster.find(name).map(|(kind, entry)| (kind, entry.clone()))?;
+
         let process = Process::of(directory, kind, &entry);
         if process.is_running() {
             return Err(Error::NodeRunning { node: entry.node, pid: entry.pid });
         }
-        // A process that was killed a moment ago can still hold its data and ports.
+        // A process that was killed a moment ago can still have its files and ports open.
         if !process.wait_for_exit(KILL_TIMEOUT).await {
             return Err(Error::NodeStillExiting { node: entry.node, pid: entry.pid });
         }
+
         let pid = launch::launch(directory, &cluster, kind, &entry)?;
         cluster.set_pid(name, pid);
         directory.write(&cluster)?;
         balancer::start(directory, &cluster).await?;
         (kind, NodeEntry { pid, ..entry })
     };
+
     ready::wait_until_ready(directory, kind, &entry, Probe::Readiness).await?;
     Ok(entry)
 }
@@ -400,32 +432,48 @@ pub(crate) async fn start_new_node(
     let entry = {
         let _lock = directory.lock()?;
         let mut cluster = directory.cluster()?;
-        let prefix = if kind == NodeKind::App { "a" } else { "" };
-        // The cluster may refuse the number of a former node, and its data may still exist.
-        let files = fs::read_dir(directory.path()).map_err(Error::on(directory.path()))?;
-        let files = files.filter_map(|file| file.ok()?.file_name().into_string().ok());
-        let names = cluster.of(kind).iter().map(|node| node.node.clone());
-        let names = names.chain(cluster.removed.iter().cloned()).chain(files);
-        let numbers = names.filter_map(|name| name.strip_prefix(prefix)?.parse::<u64>().ok());
-        let mut number = numbers.max().unwrap_or(0) + 1;
-        // The numbers of the nodes go through the zones in turn.
-        let former = predecessor.and_then(|name| name.strip_prefix(prefix)?.parse::<u64>().ok());
-        if let Some((former, zones)) = former.zip(cluster.zones) {
-            number = former + number.saturating_sub(former).next_multiple_of(zones);
-        }
-        let node = format!("{prefix}{number}");
+        let node = new_node_name(directory, &cluster, kind, predecessor)?;
         let mut entry = new_node(node, ports::find(None, PORTS_PER_QUEUE_NODE)?.into_iter());
         cluster.of_mut(kind).push(entry.clone());
+
         entry.pid = launch::launch(directory, &cluster, kind, &entry)?;
         cluster.set_pid(&entry.node, entry.pid);
         directory.write(&cluster)?;
         entry
     };
+
     if let Err(error) = ready::wait_until_ready(directory, kind, &entry, Probe::Status).await {
         remove_node(directory, &entry.node).await?;
         return Err(error);
     }
     Ok(entry)
+}
+
+/// A name that no node of the cluster has ever had, in the zone of `predecessor`.
+fn new_node_name(
+    directory: &ClusterDir,
+    cluster: &ClusterFile,
+    kind: NodeKind,
+    predecessor: Option<&str>,
+) -> Result<String, Error> {
+    let prefix = if kind == NodeKind::App { "a" } else { "" };
+
+    // The cluster may refuse the number of a former node, and its data may still exist.
+    let files = fs::read_dir(directory.path()).map_err(Error::on(directory.path()))?;
+    let files = files.filter_map(|file| file.ok()?.file_name().into_string().ok());
+    let names = cluster.of(kind).iter().map(|node| node.node.clone());
+    let names = names.chain(cluster.removed.iter().cloned()).chain(files);
+    let numbers = names.filter_map(|name| name.strip_prefix(prefix)?.parse::<u64>().ok());
+    let mut number = numbers.max().unwrap_or(0) + 1;
+
+    // The numbers of the nodes go through the zones in turn.
+    let former = predecessor.and_then(|name| name.strip_prefix(prefix)?.parse::<u64>().ok());
+    if let Some(former) = former
+        && let Some(zones) = cluster.zones
+    {
+        number = former + number.saturating_sub(former).next_multiple_of(zones);
+    }
+    Ok(format!("{prefix}{number}"))
 }
 
 /// Stops a node that was removed from all shards, and removes it from the cluster's file. Its data
@@ -434,6 +482,7 @@ pub(crate) async fn remove_node(directory: &ClusterDir, name: &str) -> Result<()
     let _lock = directory.lock()?;
     let mut cluster = directory.cluster()?;
     let (kind, entry) = cluster.find(name)?;
+
     Process::of(directory, kind, entry).end(Signal::TERM).await;
     cluster.of_mut(kind).retain(|node| node.node != name);
     cluster.removed.push(name.to_owned());

@@ -26,6 +26,7 @@ fn consecutive_ports(base: u16, count: usize) -> Result<Vec<u16>, Error> {
     if ports.len() < count {
         return Err(Error::Other(format!("{count} ports from {base} on exceed 65535")));
     }
+
     match ports.iter().find(|port| !is_free(**port)) {
         Some(port) => {
             Err(Error::Other(format!("port {port} is in use; choose another --base-port")))
@@ -40,6 +41,7 @@ fn random_free_ports(count: usize, limit: u16) -> Result<Vec<u16>, Error> {
     let range = MIN_PORT..limit.max(MIN_PORT + 1);
     let first = rand::rng().random_range(range.clone());
     let candidates = (first..range.end).chain(range.start..first);
+
     let ports: Vec<u16> = candidates.filter(|port| is_free(*port)).take(count).collect();
     if ports.len() < count {
         let reason = format!("fewer than {count} ports are free between {MIN_PORT} and {limit}");

@@ -50,18 +50,22 @@ impl Process {
 
     /// Sends a signal. Fails if the node is not running.
     pub(super) fn signal(&self, signal: Signal) -> Result<(), Error> {
-        let not_running = || Error::NodeNotRunning { node: self.node.clone() };
-        let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw).ok_or_else(not_running)?;
-        if !self.is_running() {
-            return Err(not_running());
-        }
+        let pid = match i32::try_from(self.pid).ok().and_then(Pid::from_raw) {
+            Some(pid) if self.is_running() => pid,
+            _ => return Err(self.not_running()),
+        };
+
         kill_process(pid, signal).map_err(|errno| match errno {
-            rustix::io::Errno::SRCH => not_running(),
+            rustix::io::Errno::SRCH => self.not_running(),
             errno => Error::Io {
                 what: format!("signal to node {} (pid {})", self.node, self.pid),
                 source: errno.into(),
             },
         })
+    }
+
+    fn not_running(&self) -> Error {
+        Error::NodeNotRunning { node: self.node.clone() }
     }
 
     /// Ends the process with `signal`, and with SIGKILL if that takes too long.
@@ -70,13 +74,14 @@ impl Process {
         // follows, because a suspended process handles SIGTERM only once it continues.
         let _ = self.signal(signal);
         let _ = self.signal(Signal::CONT);
+
         if !self.wait_for_exit(STOP_TIMEOUT).await {
             let _ = self.signal(Signal::KILL);
             self.wait_for_exit(KILL_TIMEOUT).await;
         }
     }
 
-    /// Waits until the process has ended and released its files and ports. Returns `false` if that
+    /// Waits until the process has ended and closed its files and ports. Returns `false` if that
     /// takes longer than `within`.
     pub(super) async fn wait_for_exit(&self, within: Duration) -> bool {
         let until = Instant::now() + within;
@@ -90,8 +95,12 @@ impl Process {
     }
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("write KILL, TERM, STOP, CONT, INT, HUP, QUIT or a number")]
+pub(crate) struct UnknownSignal;
+
 /// Parses a signal by number or name, with or without SIG.
-pub(crate) fn parse_signal(text: &str) -> Result<Signal, String> {
+pub(crate) fn parse_signal(text: &str) -> Result<Signal, UnknownSignal> {
     let signal = match text.trim_start_matches("SIG") {
         "HUP" => Some(Signal::HUP),
         "INT" => Some(Signal::INT),
@@ -102,7 +111,7 @@ pub(crate) fn parse_signal(text: &str) -> Result<Signal, String> {
         "STOP" => Some(Signal::STOP),
         number => number.parse().ok().and_then(Signal::from_named_raw),
     };
-    signal.ok_or_else(|| "write KILL, TERM, STOP, CONT, INT, HUP, QUIT or a number".to_owned())
+    signal.ok_or(UnknownSignal)
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ pub(super) enum ProcessState {
     /// It is still loading its program, and has no command line yet.
     Starting,
     Running,
-    /// It was killed, and still holds its files and ports. Just after its start it may look the same.
+    /// It was killed, and still has its files and ports open. Just after its start it may look the same.
     Exiting,
     /// It has ended. Another process may have its pid.
     Gone,
@@ -42,9 +42,9 @@ fn state_from_proc(pid: u32, binary: &str, data: &Path) -> ProcessState {
         return ProcessState::Gone;
     }
 
-    // The kernel clears the command line before it releases the files.
+    // The kernel clears the command line before it closes the files.
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    if holds_files(&stat, binary) {
+    if has_open_files(&stat, binary) {
         ProcessState::Exiting
     } else if live_process_name(&stat).is_some() {
         ProcessState::Starting
@@ -62,7 +62,7 @@ fn is_node(line: &[u8], binary: &str, data: &Path) -> bool {
 }
 
 /// Whether a line of `/proc/PID/stat` is that of a living process of `binary`.
-fn holds_files(stat: &str, binary: &str) -> bool {
+fn has_open_files(stat: &str, binary: &str) -> bool {
     let name = binary.get(..MAX_NAME_BYTES).unwrap_or(binary);
     live_process_name(stat) == Some(name)
 }
@@ -73,10 +73,11 @@ fn holds_files(stat: &str, binary: &str) -> bool {
 fn live_process_name(stat: &str) -> Option<&str> {
     let (head, tail) = stat.rsplit_once(") ")?;
     let (_, name) = head.split_once(" (")?;
+
     let threads =
         tail.split(' ').nth(STAT_THREAD_COUNT_FIELD).and_then(|count| count.parse::<u32>().ok());
     let has_ended = tail.starts_with(['Z', 'X']) && threads.unwrap_or(0) < 2;
-    (!has_ended).then_some(name)
+    if has_ended { None } else { Some(name) }
 }
 
 fn state_from_ps(pid: u32, binary: &str, data: &Path) -> ProcessState {
@@ -146,9 +147,9 @@ mod tests {
             ("", false),
         ];
         for (stat, expected) in table {
-            assert_eq!(holds_files(stat, "tercet"), expected, "{stat:?}");
+            assert_eq!(has_open_files(stat, "tercet"), expected, "{stat:?}");
         }
-        assert!(holds_files("7 (a-name-that-is-) S 1", "a-name-that-is-cut"));
+        assert!(has_open_files("7 (a-name-that-is-) S 1", "a-name-that-is-cut"));
         // Before its program is loaded, a process has the name of its parent.
         assert_eq!(live_process_name("7 (tokio-rt-worker) D 1"), Some("tokio-rt-worker"));
     }

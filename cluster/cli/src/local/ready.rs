@@ -30,15 +30,12 @@ impl Probe {
             Self::Readiness => {
                 timeout(STATUS_TIMEOUT, probe(&entry.http, "/readyz")).await.unwrap_or(false)
             }
-            Self::Status => {
-                let views = admin::fetch_statuses(std::slice::from_ref(entry)).await;
-                views.iter().all(|view| view.reply.is_ok())
-            }
+            Self::Status => admin::fetch_status(entry).await.is_ok(),
         }
     }
 }
 
-/// Returns when a node no longer answers at all. One that only says that it is not ready still ends its calls.
+/// Returns when a node no longer answers at all. One that only says that it is not ready still completes its calls.
 pub(super) async fn wait_until_hung(entry: &NodeEntry) {
     loop {
         sleep(HANG_TIMEOUT).await;
@@ -53,12 +50,10 @@ pub(super) async fn wait_until_all_ready(
     directory: &ClusterDir,
     cluster: &ClusterFile,
 ) -> Result<(), Error> {
-    try_join_all(
-        cluster
-            .nodes()
-            .map(|(kind, entry)| wait_until_ready(directory, kind, entry, Probe::Readiness)),
-    )
-    .await?;
+    let waits = cluster
+        .nodes()
+        .map(|(kind, entry)| wait_until_ready(directory, kind, entry, Probe::Readiness));
+    try_join_all(waits).await?;
     Ok(())
 }
 
@@ -72,25 +67,24 @@ pub(super) async fn wait_until_ready(
     let process = Process::of(directory, kind, entry);
     let until = Instant::now() + READY_TIMEOUT;
     let mut missed_polls = 0;
-    let not_ready = |what: String| Error::NotReady {
-        node: entry.node.clone(),
-        what,
-        tail: tail(&directory.log(&entry.node)),
-    };
-    loop {
+
+    let what = loop {
         if probe.succeeds(entry).await {
             return Ok(());
         }
+
         // While its program is being loaded, a process can briefly appear to be missing.
         missed_polls = if process.is_alive() { 0 } else { missed_polls + 1 };
         if missed_polls >= EXITED_AFTER_MISSED_POLLS {
-            return Err(not_ready("has ended".to_owned()));
+            break "has ended".to_owned();
         }
         if Instant::now() >= until {
-            return Err(not_ready(format!("was not ready within {} s", READY_TIMEOUT.as_secs())));
+            break format!("was not ready within {} s", READY_TIMEOUT.as_secs());
         }
         sleep(POLL_INTERVAL).await;
-    }
+    };
+
+    Err(Error::NotReady { node: entry.node.clone(), what, tail: tail(&directory.log(&entry.node)) })
 }
 
 /// Whether a node's HTTP address answers a GET of `path`, such as `/readyz`, with 200. It has no timeout.
@@ -101,6 +95,7 @@ pub async fn probe(address: &str, path: &str) -> bool {
             format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         stream.flush().await?;
+
         let mut status_line = [0; 12];
         stream.read_exact(&mut status_line).await?;
         Ok::<_, std::io::Error>(status_line)

@@ -28,20 +28,25 @@ fn pid_file(directory: &ClusterDir) -> PathBuf {
 }
 
 /// Runs `script` against the first app node, and returns the shop's URL when it is ready. The shop
-/// runs until [`super::stop_all`].
+/// runs until [`super::stop_all`]. Fails if the cluster has no app node, or the shop does not become ready.
 pub async fn start_shop(directory: &ClusterDir, script: &str) -> Result<String, Error> {
     let cluster = directory.cluster()?;
     let app = cluster.app.first().ok_or(Error::NoApp)?;
     stop_shop(directory).await;
-    let (file, pid_file, log) = (script_file(directory), pid_file(directory), directory.log(NAME));
+
+    let file = script_file(directory);
+    let pid_file = pid_file(directory);
+    let log = directory.log(NAME);
     fs::write(&file, script).map_err(Error::on(&file))?;
     // The log is emptied first, so that the address of an earlier shop is not taken for the new
     // one.
     fs::write(&log, "").map_err(Error::on(&log))?;
+
     let mut command = Command::new(INTERPRETER);
     command.arg(&file).arg(format!("http://{}", app.http));
     let mut child = spawn(&mut command, directory, &log)?;
     fs::write(&pid_file, child.id().unwrap_or(0).to_string()).map_err(Error::on(&pid_file))?;
+
     let until = Instant::now() + READY_TIMEOUT;
     while matches!(child.try_wait(), Ok(None)) && Instant::now() < until {
         let output = fs::read_to_string(&log).unwrap_or_default();
@@ -50,6 +55,7 @@ pub async fn start_shop(directory: &ClusterDir, script: &str) -> Result<String, 
         }
         sleep(POLL_INTERVAL).await;
     }
+
     stop_shop(directory).await;
     Err(Error::Other(format!("its log ends with:\n{}", tail(&log))))
 }

@@ -106,7 +106,9 @@ pub(crate) struct Selection {
 
 /// Runs a command.
 pub(crate) async fn run(options: &CommonOptions, command: MessageCommand) -> Result<bool, Error> {
-    let (client, output) = (options.cluster.queue_client().await?, options.output);
+    let client = options.cluster.queue_client().await?;
+    let output = options.output;
+
     let (selection, change, target) = match command {
         MessageCommand::Search(search) => return search::run(&client, output, search).await,
         MessageCommand::Show { queue, id } => return show(&client, output, queue, &id).await,
@@ -124,6 +126,7 @@ pub(crate) async fn run(options: &CommonOptions, command: MessageCommand) -> Res
         MessageCommand::Commit(selection) => (selection, MessageChange::Commit, String::new()),
         MessageCommand::Rollback(selection) => (selection, MessageChange::Rollback, String::new()),
     };
+
     let ids = read_ids(&selection.ids, std::io::stdin())?;
     let request = ChangeMessagesRequest {
         queue: selection.queue,
@@ -147,8 +150,16 @@ fn read_ids(arguments: &[String], mut input: impl std::io::Read) -> Result<Vec<S
             ids.push(argument.clone());
         }
     }
-    ids.iter().try_for_each(|id| parse_message_id(id).map(drop)).map_err(Error::InvalidArgument)?;
+
+    for id in &ids {
+        parse_id(id)?;
+    }
     Ok(ids)
+}
+
+/// The number of a message within its cluster. Errors: `InvalidArgument`.
+fn parse_id(id: &str) -> Result<u64, Error> {
+    parse_message_id(id).map_err(|error| Error::InvalidArgument(error.to_string()))
 }
 
 /// Prints one result for each id, also if a later call fails. Returns `false` if any was refused.
@@ -158,7 +169,8 @@ async fn change_messages(
     request: &ChangeMessagesRequest,
     ids: &[String],
 ) -> Result<bool, Error> {
-    let (mut results, mut failure) = (Vec::new(), None);
+    let mut results = Vec::new();
+    let mut failure = None;
     for ids in ids.chunks(MAX_MESSAGES_PER_CALL) {
         let request = ChangeMessagesRequest { ids: ids.to_vec(), ..request.clone() };
         match client.change_messages(request).await {
@@ -169,9 +181,10 @@ async fn change_messages(
             }
         }
     }
+
     if failure.is_none() || !results.is_empty() {
-        let record = |result| result_record(request.change(), result);
-        output.list(&results.iter().map(record).collect::<Vec<_>>());
+        let records = results.iter().map(|result| result_record(request.change(), result));
+        output.list(&records.collect::<Vec<_>>());
     }
     match failure {
         Some(error) => Err(Error::queue(&request.queue)(error)),
@@ -204,44 +217,42 @@ async fn show(
     queue: Option<String>,
     id: &str,
 ) -> Result<bool, Error> {
-    let number = parse_message_id(id).map_err(Error::InvalidArgument)?;
+    let number = parse_id(id)?;
     let queue = match queue {
         Some(queue) => Some(queue),
         None => client.find_message(number).await.map_err(Error::call("message show"))?,
     };
     let Some(queue) = queue.as_deref() else {
-        let record = Record::default().with("message", json!(null)).with("events", json!([]));
-        output.result(
-            &format!("message {id} is in no queue that you may manage"),
-            &record.with("complete", true),
-        );
-        note("a message that was deleted is found only if its queue has --trace");
-        note(
-            "the copies of a published message have other ids than Publish returns; find them with: tercet message search QUEUE --body TEXT",
-        );
+        print_not_found(output, id);
         return Ok(false);
     };
+
     let mut reply = client.explain(queue, number).await.map_err(Error::queue(queue))?;
     if reply.message.is_none() {
         reply.message = find_in_other_shard(client, queue, number, &reply.events).await;
     }
+
     // The message of another cluster, or from before a restore, may have had the same number.
-    let is_other = |found: &PeekedMessage| !found.message_id.eq_ignore_ascii_case(id);
-    if parse_uuid(id).is_some() && reply.message.as_ref().is_some_and(is_other) {
+    if parse_uuid(id).is_some()
+        && let Some(found) = &reply.message
+        && !found.message_id.eq_ignore_ascii_case(id)
+    {
         reply = ExplainReply { complete: true, ..ExplainReply::default() };
     }
+
     let message = reply.message.as_ref().map(peeked_record);
     let events: Vec<Record> = reply.events.iter().map(event_record).collect();
     let is_known = message.is_some() || !events.is_empty();
     if output == Output::Json {
-        out(&json!({
+        let json = json!({
             "message": message.map(|message| message.json()),
             "events": events.iter().map(Record::json).collect::<Vec<_>>(),
             "complete": reply.complete,
-        })
-        .to_string());
+        });
+        out(&json.to_string());
         return Ok(is_known);
     }
+
     match message {
         Some(message) => output.details(&message),
         None => out(&format!("message {id} is not in queue {queue}")),
@@ -256,6 +267,19 @@ async fn show(
         out("the timeline is not complete");
     }
     Ok(is_known)
+}
+
+fn print_not_found(output: Output, id: &str) {
+    let record = Record::default()
+        .with("message", json!(null))
+        .with("events", json!([]))
+        .with("complete", true);
+    output.result(&format!("message {id} is in no queue that you may manage"), &record);
+
+    note("a message that was deleted is found only if its queue has --trace");
+    note(
+        "the copies of a published message have other ids than Publish returns; find them with: tercet message search QUEUE --body TEXT",
+    );
 }
 
 /// A lookup covers one shard. This one asks the queue to which the message has moved last, or else

@@ -20,6 +20,7 @@ pub(super) fn peeked_record(peeked: &PeekedMessage) -> Record {
         MessageState::Leased => "in-flight".to_owned(),
         state => word(state.as_str_name(), "MESSAGE_STATE_"),
     };
+
     let record = Record::default()
         .with("id", peeked.message_id.as_str())
         .with("queue", peeked.queue.as_str())
@@ -35,6 +36,7 @@ fn word(constant: &str, prefix: &str) -> String {
     constant.trim_start_matches(prefix).to_lowercase().replace('_', "-")
 }
 
+/// Why a message or a tenant waits, for scripts.
 pub(crate) fn wait_json(wait: &Wait) -> Value {
     let reason = word(wait.reason().as_str_name(), "WAIT_REASON_");
     json!({"reason": reason, "text": wait.text, "until_ms": wait.until_ms, "behind": wait.behind})
@@ -56,6 +58,7 @@ pub(crate) fn with_message(record: Record, message: &Message) -> Record {
         .wide()
         .with("group", message.group.as_str())
         .with("tenant", message.tenant.as_str());
+
     let (origin, text) = message.origin.as_deref().map(describe_origin).unzip();
     let record = record
         .with_text("origin", origin, text.unwrap_or_else(|| "-".to_owned()))
@@ -67,7 +70,9 @@ pub(crate) fn with_message(record: Record, message: &Message) -> Record {
 
 /// The queue that a message has left, why it has, and its attempts there.
 fn describe_origin(origin: &Origin) -> (Value, String) {
-    let (queue, received, failed) = (&origin.queue, origin.times_received, origin.times_failed);
+    let queue = &origin.queue;
+    let received = origin.times_received;
+    let failed = origin.times_failed;
     let (reason, cause) = match origin.reason() {
         DeadLetterCount::Received => ("receives", "received too often"),
         DeadLetterCount::Failed => ("failures", "failed too often"),
@@ -75,12 +80,14 @@ fn describe_origin(origin: &Origin) -> (Value, String) {
         DeadLetterCount::Expired => ("expired", "expired"),
         DeadLetterCount::Unspecified => ("moved", "moved by an operator"),
     };
+
     let text = match (origin.redriven, origin.reason()) {
         (true, DeadLetterCount::Unspecified) => format!("redriven; first in {queue}"),
         (true, _) => format!("redriven; was a dead letter of {queue}: {cause}"),
         (false, DeadLetterCount::Unspecified) => format!("from {queue}: {cause}"),
         (false, _) => format!("dead letter of {queue}: {cause}"),
     };
+
     let json = json!({
         "queue": queue,
         "reason": reason,
@@ -96,6 +103,7 @@ fn describe_origin(origin: &Origin) -> (Value, String) {
 pub(crate) fn with_content(record: Record, attributes: &[MessageAttribute], body: &[u8]) -> Record {
     let record =
         record.with("attributes", attributes.iter().map(attribute_json).collect::<Vec<_>>()).wide();
+
     let (name, text) = match std::str::from_utf8(body) {
         Ok(text) => ("body", text.to_owned()),
         Err(_) => ("body_base64", STANDARD.encode(body)),

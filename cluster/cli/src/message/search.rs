@@ -122,10 +122,12 @@ pub(crate) async fn search(
     filter: &MessageFilter,
     count: usize,
 ) -> Result<Vec<PeekedMessage>, Error> {
-    let (mut found, mut ids) = (Vec::new(), BTreeSet::new());
+    let mut found = Vec::new();
+    let mut ids = BTreeSet::new();
+
     for state in states {
-        let mut after = Some(Bytes::new());
-        while let Some(cursor) = after.filter(|_| found.len() <= count) {
+        let mut cursor = Bytes::new();
+        while found.len() <= count {
             let request = SearchRequest {
                 queue: queue.to_owned(),
                 state: MessageState::from(*state).into(),
@@ -134,9 +136,16 @@ pub(crate) async fn search(
                 limit: LIST_PAGE_SIZE,
             };
             let page = client.search(request).await.map_err(Error::queue(queue))?;
-            let messages = page.messages.into_iter();
-            found.extend(messages.filter(|peeked| ids.insert(peeked.message_id.clone())));
-            after = Some(page.next).filter(|next| !next.is_empty());
+
+            for peeked in page.messages {
+                if ids.insert(peeked.message_id.clone()) {
+                    found.push(peeked);
+                }
+            }
+            if page.next.is_empty() {
+                break;
+            }
+            cursor = page.next;
         }
     }
     Ok(found)

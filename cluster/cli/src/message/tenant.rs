@@ -37,6 +37,7 @@ impl TenantOptions {
             let owner = self.describe(&queue);
             confirmation.confirm(&format!("Delete all messages of {owner} in queue {queue}?"))?;
         }
+
         let request = StartRedriveRequest { queue, delete: true, ..StartRedriveRequest::default() };
         self.run(client, output, request).await
     }
@@ -52,6 +53,7 @@ impl TenantOptions {
         if target.is_empty() {
             return Err(Error::InvalidArgument("--to needs the name of a queue".to_owned()));
         }
+
         let request = StartRedriveRequest {
             queue,
             target,
@@ -82,25 +84,27 @@ impl TenantOptions {
         let tenant = self.name();
         let queue = request.queue.clone();
         let filter = Some(filter_by_group(&queue, tenant.to_owned()));
-        let job =
-            run_to_end(client, StartRedriveRequest { filter, dry_run: self.dry_run, ..request })
-                .await?;
-        let (field, action) = match job.delete {
-            true => ("deleted", "deleted".to_owned()),
-            false => ("moved", format!("moved to {}", job.target)),
-        };
+        let request = StartRedriveRequest { filter, dry_run: self.dry_run, ..request };
+        let job = run_to_end(client, request).await?;
+
+        let field = if job.delete { "deleted" } else { "moved" };
+        let action =
+            if job.delete { "deleted".to_owned() } else { format!("moved to {}", job.target) };
         let owner = self.describe(&queue);
-        let text = match self.dry_run {
-            true => format!("{} messages of {owner} would be {action}", job.matched),
-            false => format!("{} messages of {owner} {action}", job.moved),
+        let text = if self.dry_run {
+            format!("{} messages of {owner} would be {action}", job.matched)
+        } else {
+            format!("{} messages of {owner} {action}", job.moved)
         };
         let record = Record::default().with("group", tenant).with("matched", job.matched);
         output.result(&text, &record.with(field, job.moved));
+
         if job.stopped || job.failed {
             let reason = if job.stopped { "it was cancelled" } else { &job.blocked };
             note(&format!("warning: the redrive has ended early: {reason}"));
             return Ok(false);
         }
+
         if !self.dry_run {
             note("messages that were sent since the beginning of this command stay");
         }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tercet_client::MigrationPhase;
+use tercet_client::{Client, MigrationPhase};
 use tokio::time::sleep;
 
 use crate::admin::{placement, wait_for_statuses};
@@ -27,7 +27,7 @@ struct QueueLoad {
     load: u64,
 }
 
-/// Returns the number of queues that have moved. A queue that cannot move now stays.
+/// Returns the number of queues that have moved. A queue that cannot move now stays where it is.
 pub(super) async fn spread(options: &CommonOptions, cluster: &ClusterFile) -> Result<usize, Error> {
     let views = wait_for_statuses(&cluster.queue).await;
     let before = fetch_queues(&cluster.queue, &views).await;
@@ -35,6 +35,7 @@ pub(super) async fn spread(options: &CommonOptions, cluster: &ClusterFile) -> Re
     if before.is_empty() || shards.len() < 2 {
         return Ok(0);
     }
+
     sleep(SAMPLE_TIME).await;
     let before: BTreeMap<_, _> =
         before.into_iter().map(|queue| (queue.queue, queue.sent + queue.acked)).collect();
@@ -42,38 +43,59 @@ pub(super) async fn spread(options: &CommonOptions, cluster: &ClusterFile) -> Re
         let load = (queue.sent + queue.acked).saturating_sub(*before.get(&queue.queue)?);
         Some(QueueLoad { queue: queue.queue, shard: queue.shard, load })
     });
+
     let migrations = plan(loads.collect(), &shards);
     if migrations.is_empty() {
         return Ok(0);
     }
-    let (client, mut moved, mut progress) =
-        (options.cluster.queue_client().await?, 0, Progress::default());
+
+    let client = options.cluster.queue_client().await?;
+    let mut progress = Progress::default();
+    let mut moved = 0;
     for (queue, to) in migrations {
-        if let Err(error) = client.migrate_queue(&queue, to).await {
-            note(&format!("queue {queue} was not moved: {error}"));
-            continue;
-        }
-        loop {
-            let state = client.get_migration(&queue).await.map_err(Error::queue(&queue))?;
-            match state.phase() {
-                MigrationPhase::Done => {
-                    progress
-                        .note(&format!("queue {queue} moved from shard {} to {to}", state.from));
-                    moved += 1;
-                    break;
-                }
-                MigrationPhase::Declined
-                | MigrationPhase::Cancelled
-                | MigrationPhase::Unspecified => {
-                    progress.note(&format!("queue {queue} was not moved. {}", state.declined));
-                    break;
-                }
-                _ => progress.show(&format!("queue {queue}: {} messages to move", state.left)),
-            }
-            sleep(STATUS_POLL_INTERVAL).await;
+        if migrate(&client, &queue, to, &mut progress).await? {
+            moved += 1;
         }
     }
     Ok(moved)
+}
+
+/// Migrates a queue to the shard `to`, and waits for the end. Returns whether it has moved.
+async fn migrate(
+    client: &Client,
+    queue: &str,
+    to: u32,
+    progress: &mut Progress,
+) -> Result<bool, Error> {
+    if let Err(error) = client.migrate_queue(queue, to).await {
+        note(&format!("queue {queue} was not moved: {error}"));
+        return Ok(false);
+    }
+
+    loop {
+        let state = client.get_migration(queue).await.map_err(Error::queue(queue))?;
+        match state.phase() {
+            MigrationPhase::Done => {
+                progress.note(&format!("queue {queue} moved from shard {} to {to}", state.from));
+                return Ok(true);
+            }
+            MigrationPhase::Declined | MigrationPhase::Cancelled | MigrationPhase::Unspecified => {
+                progress.note(&format!("queue {queue} was not moved. {}", state.declined));
+                return Ok(false);
+            }
+            _ => progress.show(&format!("queue {queue}: {} messages to move", state.left)),
+        }
+        sleep(STATUS_POLL_INTERVAL).await;
+    }
+}
+
+/// A queue that is worth a migration. The greatest is the best: first by its shard's load, then by the gain.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    shard_load: u64,
+    /// How much the higher of the two shards' loads falls.
+    gain: u64,
+    index: usize,
 }
 
 /// The queues to migrate, each with its new shard. No queue moves twice.
@@ -83,15 +105,19 @@ fn plan(mut queues: Vec<QueueLoad>, shards: &[u32]) -> Vec<(String, u32)> {
     for queue in &queues {
         loads.entry(queue.shard).and_modify(|load| *load += queue.load);
     }
+
     let mut migrations = Vec::new();
     while let Some((&to, &idlest)) = loads.iter().min_by_key(|(_, load)| **load) {
-        // The gain is how much the higher of the two shards' loads falls.
         let candidates = queues.iter().enumerate().filter_map(|(index, queue)| {
-            let load = *loads.get(&queue.shard)?;
-            let gain = queue.load.min((load - idlest).saturating_sub(queue.load));
-            (gain >= MIN_GAIN.max(load / 10)).then_some((load, gain, index))
+            let shard_load = *loads.get(&queue.shard)?;
+            let gain = queue.load.min((shard_load - idlest).saturating_sub(queue.load));
+            if gain < MIN_GAIN.max(shard_load / 10) {
+                return None;
+            }
+            Some(Candidate { shard_load, gain, index })
         });
-        let Some((_, _, index)) = candidates.max() else { break };
+        let Some(Candidate { index, .. }) = candidates.max() else { break };
+
         let QueueLoad { queue, shard, load } = queues.swap_remove(index);
         loads.entry(shard).and_modify(|total| *total -= load);
         loads.insert(to, idlest + load);

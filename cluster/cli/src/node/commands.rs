@@ -2,7 +2,7 @@
 //! after another.
 //!
 //! Queue nodes and app nodes (payment server) are treated alike. Each replicates the directory of
-//! its kind, and some of the other shards. A standby is a node that holds no other shard. A drained
+//! its kind, and some of the other shards. A standby is a node that has no other shard. A drained
 //! node leads no shard.
 
 use std::collections::BTreeSet;
@@ -34,6 +34,7 @@ fn print_result(output: Output, node: &str, text: &str) {
     output.result(&with_hosts(text), &Record::default().with("node", node).with("result", text));
 }
 
+/// Adds a node to the directory and, unless it is a standby, gives it its share of the shards.
 pub(super) async fn add(
     options: &CommonOptions,
     new_node: &NewNode,
@@ -43,6 +44,7 @@ pub(super) async fn add(
     let known = options.cluster.nodes().await?;
     let members = Members::of_kind(&known, new_node.kind());
     check_majorities(&members, |shard| shard == DIRECTORY || !is_standby).await?;
+
     let (cluster, entry) = new_node.start(options, new_node.kind(), None).await?;
     let node = entry.node.as_str();
     let members = Members::of_node(&cluster, node)?;
@@ -53,10 +55,12 @@ pub(super) async fn add(
         }
         return Err(error);
     }
+
     join_directory(&members, &entry, &mut Progress::default()).await?;
     if !is_standby {
         rebalance_onto(&members, node, zones).await?;
     }
+
     let text = describe_shards(&members.statuses().await, node);
     print_result(options.output, node, &text);
     Ok(true)
@@ -78,7 +82,7 @@ async fn check_majorities(
     }
 }
 
-/// The moves that spread the replicas over `node` and all nodes that hold shards.
+/// The moves that spread the replicas over `node` and all nodes that have shards.
 async fn plan_arrival(
     members: &Members<'_>,
     node: &str,
@@ -89,11 +93,13 @@ async fn plan_arrival(
     let mut nodes: BTreeSet<String> =
         placement.voters().intersection(&responding_nodes(&views)).cloned().collect();
     nodes.insert(node.to_owned());
+
     let moves = placement.rebalance(&nodes, None);
-    zones.check(&placement, &moves).map(|()| moves)
+    zones.check(&placement, &moves)?;
+    Ok(moves)
 }
 
-/// Spreads replicas and leaders over `node` and all nodes that hold shards.
+/// Spreads replicas and leaders over `node` and all nodes that have shards.
 async fn rebalance_onto(members: &Members<'_>, node: &str, zones: ZoneRule) -> Result<(), Error> {
     let moves = plan_arrival(members, node, zones).await?;
     apply_moves(members, &moves, &mut Progress::default()).await?;
@@ -124,6 +130,7 @@ fn describe_shards(views: &[NodeView], node: &str) -> String {
     }
 }
 
+/// Gives a standby its share of the shards.
 pub(super) async fn promote(
     options: &CommonOptions,
     node: &str,
@@ -133,12 +140,14 @@ pub(super) async fn promote(
     let members = Members::of_node(&cluster, node)?;
     // Fails early if no leader responds.
     known_placement(&members.statuses().await)?;
+
     rebalance_onto(&members, node, zones).await?;
     let text = describe_shards(&members.statuses().await, node);
     print_result(options.output, node, &text);
     Ok(true)
 }
 
+/// Moves all replicas off a node, and removes it from the cluster.
 pub(super) async fn remove(
     options: &CommonOptions,
     node: &str,
@@ -148,6 +157,7 @@ pub(super) async fn remove(
     let members = Members::of_node(&cluster, node)?;
     check_majorities(&members, |_| true).await?;
     check_departure(&members, node, None, zones).await?;
+
     leave_all_shards(&members, node, None).await?;
     stop_local(options, node).await?;
     print_result(options.output, node, &format!("node {node} removed"));
@@ -201,6 +211,7 @@ pub(super) async fn leave_all_shards(
     Ok(())
 }
 
+/// Gives the replicas of `node` to a new one, and removes `node` from the cluster.
 pub(super) async fn replace(
     options: &CommonOptions,
     node: &str,
@@ -209,6 +220,7 @@ pub(super) async fn replace(
 ) -> Result<bool, Error> {
     let known = options.cluster.nodes().await?;
     check_majorities(&Members::of_node(&known, node)?, |_| true).await?;
+
     let kind = NodeEntry::kind_of(node);
     let (cluster, entry) = new_node.start(options, kind, Some(node)).await?;
     let members = Members::of_node(&cluster, node)?;
@@ -216,10 +228,11 @@ pub(super) async fn replace(
         replace_in_place(&members, node, &entry, zones).await?;
     } else {
         join_directory(&members, &entry, &mut Progress::default()).await?;
-        // Only a node that runs tells its zone. If it is refused, it stays a standby.
+        // The zone of a node is known only once it runs. If that breaks the rule, the node stays a standby.
         check_departure(&members, node, Some(&entry.node), zones).await?;
         leave_all_shards(&members, node, Some(&entry.node)).await?;
     }
+
     stop_local(options, node).await?;
     let text = format!("node {} ({}) replaced node {node}", entry.node, entry.grpc);
     print_result(options.output, &entry.node, &text);
@@ -247,8 +260,10 @@ async fn replace_in_place(
             "no new node {name} answers at {grpc}; start one there with a number that no node ever had"
         )));
     }
+
     let (placement, moves) = plan_departure(members, node, Some(name)).await?;
     zones.check(&placement, &moves)?;
+
     let is_voter = members.shard_members(DIRECTORY).await?.voters.contains(node);
     for shard in moves.iter().map(|it| it.shard).chain([DIRECTORY]) {
         members.change(shard, ShardChange::RemoveLost { node }).await?;
@@ -257,12 +272,14 @@ async fn replace_in_place(
         "node {node} removed. If this command is interrupted now, continue with: tercet node add{app} \
          --address {grpc}"
     ));
+
     let progress = &mut Progress::default();
     join_directory(members, successor, progress).await?;
     if is_voter {
         members.change(DIRECTORY, ShardChange::Promote { node: name }).await?;
     }
     apply_moves(members, &moves, progress).await?;
+
     // An interrupted command may have taken the old node out of further shards.
     let (views, placement) = wait_for_placement(members).await?;
     apply_moves(members, &placement.regrow(&responding_nodes(&views)), progress).await
@@ -305,7 +322,7 @@ fn transfer_candidates<'a>(
     Ok(members)
 }
 
-/// Spreads replicas and leaders over the nodes that hold shards, and then busy queues over the
+/// Spreads replicas and leaders over the nodes that have shards, and then busy queues over the
 /// shards.
 pub(super) async fn rebalance(
     options: &CommonOptions,
@@ -317,7 +334,9 @@ pub(super) async fn rebalance(
     let members = Members::of_kind(&cluster, kind);
     let views = members.statuses().await;
     let placement = known_placement(&views)?;
-    let (mut nodes, responding) = (placement.voters(), responding_nodes(&views));
+    let mut nodes = placement.voters();
+    let responding = responding_nodes(&views);
+
     if let Some(replicas) = replicas {
         if replicas > nodes.len() {
             let advice = "promote a standby with: tercet node promote NODE";
@@ -331,13 +350,16 @@ pub(super) async fn rebalance(
             return Err(Error::Other(format!("node {down} is down; {advice}")));
         }
     }
+
     // Replicas on a node that is down are not moved. That is the task of `node replace`.
     nodes.retain(|node| responding.contains(node));
     let moves = placement.rebalance(&nodes, replicas);
     apply_moves(&members, &moves, &mut Progress::default()).await?;
     spread_directory(&members).await?;
-    let (replicas, leaders) = (moves.len(), spread_leaders(&members).await?);
+    let replicas = moves.len();
+    let leaders = spread_leaders(&members).await?;
     warn_of_zones(&members).await;
+
     let mut text = format!("{replicas} replicas and {leaders} leaders moved");
     let mut record =
         Record::default().with("replicas_moved", replicas).with("leaders_moved", leaders);
@@ -346,6 +368,7 @@ pub(super) async fn rebalance(
         text = format!("{text}; {queues} queues moved");
         record = record.with("queues_moved", queues);
     }
+
     options.output.result(&text, &record);
     Ok(true)
 }
@@ -368,13 +391,17 @@ pub(super) async fn check_stop(
 ) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
     if !cluster.nodes().any(|(_, node)| names::is_meant(node, given)) {
-        return Members::of_node(&cluster, given).map(|_| false);
+        // This fails with the list of the known nodes.
+        Members::of_node(&cluster, given)?;
+        return Ok(false);
     }
 
     for nodes in [&cluster.queue, &cluster.app] {
-        if nodes.iter().any(|node| names::is_meant(node, given))
-            && !check_stop_of(options, &cluster, &names::resolve_among(nodes, given)?, wait).await?
-        {
+        if !nodes.iter().any(|node| names::is_meant(node, given)) {
+            continue;
+        }
+        let node = names::resolve_among(nodes, given)?;
+        if !check_stop_of(options, &cluster, &node, wait).await? {
             return Ok(false);
         }
     }
@@ -388,6 +415,7 @@ async fn check_stop_of(
     wait: Duration,
 ) -> Result<bool, Error> {
     let members = Members::of_node(cluster, node)?;
+
     let until = Instant::now() + wait;
     loop {
         let views = members.statuses().await;
@@ -420,8 +448,8 @@ pub(super) async fn undrain(options: &CommonOptions, node: &str) -> Result<bool,
 
 async fn set_drained(members: &Members<'_>, node: &str, drained: bool) -> Result<(), Error> {
     let channel = connection::authorized(members.address(node)?)?;
-    let call = rpc::call(&channel, &DrainRequest { drained }).await;
-    call.map(drop).map_err(|status| Error::call::<&str>("drain")(status.message()))
+    rpc::call(&channel, &DrainRequest { drained }).await.map_err(Error::status("drain"))?;
+    Ok(())
 }
 
 /// Moves the leadership of all shards away from a node. Returns `false` if the other nodes could
@@ -435,7 +463,9 @@ pub(super) async fn drain(options: &CommonOptions, node: &str) -> Result<bool, E
         print_result(options.output, node, &text);
         return Ok(false);
     }
+
     set_drained(&members, node, true).await?;
+
     let until = Instant::now() + CHANGE_TIMEOUT;
     loop {
         let views = members.statuses().await;
@@ -447,19 +477,23 @@ pub(super) async fn drain(options: &CommonOptions, node: &str) -> Result<bool, E
         if Instant::now() > until {
             return Err(Error::Other(format!("node {node} still leads shards {shards:?}")));
         }
+
         for shard in shards {
             // The drained node has tried each transfer only once, so this command repeats it.
-            let can_lead = |view: &&NodeView| {
-                let status = view.reply.as_ref().ok().filter(|status| !status.drained);
-                let replica = status.and_then(|status| plan::replica(status, shard));
-                view.node != node && replica.is_some_and(|replica| replica.role() == Role::Follower)
-            };
-            if let Some(view) = views.iter().find(can_lead) {
+            let successor = views.iter().find(|view| view.node != node && can_lead(view, shard));
+            if let Some(view) = successor {
                 members.transfer_leader(shard, Some(&view.node)).await?;
             }
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Whether a node is up, is not drained, and follows the leader of `shard`.
+fn can_lead(view: &NodeView, shard: u32) -> bool {
+    let Ok(status) = &view.reply else { return false };
+    !status.drained
+        && plan::replica(status, shard).is_some_and(|replica| replica.role() == Role::Follower)
 }
 
 #[cfg(test)]

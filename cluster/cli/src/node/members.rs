@@ -67,38 +67,44 @@ impl<'a> Members<'a> {
         admin::wait_for_statuses(self.nodes).await
     }
 
+    /// The gRPC address of a node. Errors: `NodeNotFound`.
     pub(super) fn address(&self, node: &str) -> Result<&'a str, Error> {
-        let names = || self.nodes.iter().map(|entry| host_name(&entry.node)).collect::<Vec<_>>();
-        let entry = self.nodes.iter().find(|entry| entry.node == node);
-        entry
-            .map(|entry| entry.grpc.as_str())
-            .ok_or_else(|| Error::NodeNotFound { node: node.to_owned(), known: names().join(", ") })
+        if let Some(entry) = self.nodes.iter().find(|entry| entry.node == node) {
+            return Ok(&entry.grpc);
+        }
+
+        let known: Vec<String> = self.nodes.iter().map(|entry| host_name(&entry.node)).collect();
+        Err(Error::NodeNotFound { node: node.to_owned(), known: known.join(", ") })
     }
 
     /// Makes a change. Fails if it is refused, or its outcome is not known in time.
     pub(super) async fn change(&self, shard: u32, change: ShardChange<'_>) -> Result<(), Error> {
         let until = Instant::now() + CHANGE_TIMEOUT;
-        let led = if matches!(change, ShardChange::Create { .. }) { DIRECTORY } else { shard };
+        let deciding_shard =
+            if matches!(change, ShardChange::Create { .. }) { DIRECTORY } else { shard };
+
         loop {
-            let reason = match admin::leader_of(&self.statuses().await, led) {
+            let reason = match admin::leader_of(&self.statuses().await, deciding_shard) {
                 None => "it has no leader".to_owned(),
-                Some(leader) => match self.try_change(&leader, shard, change).await {
-                    Ok(()) => return Ok(()),
-                    Err(status) => match outcome_of(&status) {
-                        // The leadership can return to the node after it was transferred.
-                        Outcome::Refused { .. } if matches!(change, ShardChange::Remove { node, .. } if node == leader) =>
-                        {
-                            self.transfer_leader(shard, None).await?;
-                            status.message().to_owned()
-                        }
-                        Outcome::Refused { .. } => {
-                            let reason = status.message();
+                Some(leader) => {
+                    let Err(status) = self.try_change(&leader, shard, change).await else {
+                        return Ok(());
+                    };
+                    let reason = status.message().to_owned();
+
+                    if matches!(outcome_of(&status), Outcome::Refused { .. }) {
+                        let removes_leader =
+                            matches!(change, ShardChange::Remove { node, .. } if node == leader);
+                        if !removes_leader {
                             return Err(Error::Other(format!("shard {shard}: {reason}")));
                         }
-                        Outcome::NotApplied(_) | Outcome::Unknown(_) => status.message().to_owned(),
-                    },
-                },
+                        // The leadership can return to the node after it was transferred.
+                        self.transfer_leader(shard, None).await?;
+                    }
+                    reason
+                }
             };
+
             if Instant::now() > until {
                 return Err(Error::Other(format!("shard {shard}: {reason}")));
             }
@@ -114,11 +120,12 @@ impl<'a> Members<'a> {
     ) -> Result<(), Status> {
         let channel = self.address(leader).and_then(connection::authorized);
         let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
+
         let call = async {
             match change {
                 ShardChange::Add { node, grpc } => {
-                    let (node, grpc) = (node.to_owned(), grpc.to_owned());
-                    let request = AddMemberRequest { shard, node, grpc };
+                    let request =
+                        AddMemberRequest { shard, node: node.to_owned(), grpc: grpc.to_owned() };
                     rpc::call(&channel, &request).await.map(drop)
                 }
                 ShardChange::Promote { node } => {
@@ -126,9 +133,8 @@ impl<'a> Members<'a> {
                     rpc::call(&channel, &request).await.map(drop)
                 }
                 ShardChange::Create { nodes } => {
-                    rpc::call(&channel, &AddShardRequest { shard, nodes: nodes.to_vec() })
-                        .await
-                        .map(drop)
+                    let request = AddShardRequest { shard, nodes: nodes.to_vec() };
+                    rpc::call(&channel, &request).await.map(drop)
                 }
                 ShardChange::Remove { node, keep_as_learner } => {
                     let request = RemoveMemberRequest {
@@ -150,8 +156,11 @@ impl<'a> Members<'a> {
                 }
             }
         };
-        let timed_out = || Err(Status::unknown("the call timed out"));
-        timeout(CHANGE_ATTEMPT_TIMEOUT, call).await.unwrap_or_else(|_| timed_out())
+
+        match timeout(CHANGE_ATTEMPT_TIMEOUT, call).await {
+            Ok(result) => result,
+            Err(_) => Err(Status::unknown("the call timed out")),
+        }
     }
 
     /// The members of a shard, according to its leader. Fails if it has no leader for a long time.
@@ -179,11 +188,13 @@ impl<'a> Members<'a> {
         let until = Instant::now() + CATCH_UP_TIMEOUT;
         let mut committed_before = u64::MAX;
         let mut last_seen = Instant::now();
+
         loop {
             let views = self.statuses().await;
             let shards = plan::shards(&views);
             let leader = shards.get(&shard).copied().flatten();
             let committed = leader.map_or(0, |leader| leader.status.committed_index);
+
             let node_view = views.iter().find(|view| view.node == node);
             if let Some(Err(reason)) = node_view.map(|view| &view.reply) {
                 let text = format!("shard {shard}: node {node} is down: {reason}");
@@ -195,9 +206,11 @@ impl<'a> Members<'a> {
                 continue;
             }
             last_seen = Instant::now();
+
             let replica =
                 node_view.and_then(|view| plan::replica(view.reply.as_ref().ok()?, shard));
             let applied = replica.map_or(0, |replica| replica.applied_index);
+            // A busy shard keeps committing, so it is enough to reach the index of the previous poll.
             if committed > 0 {
                 if applied >= committed.min(committed_before) {
                     return Ok(());
@@ -230,6 +243,7 @@ impl<'a> Members<'a> {
         if let Some(reason) = plan::transfer_blocker(&self.statuses().await, shard, to) {
             return Err(Error::Other(reason));
         }
+
         let mut old_leader: Option<String> = None;
         let mut reason = format!("shard {shard} has no leader");
         loop {
@@ -241,14 +255,16 @@ impl<'a> Members<'a> {
                 if is_done {
                     return Ok(leader);
                 }
+
                 let to = to.unwrap_or_default().to_owned();
                 let channel = connection::authorized(self.address(&leader)?)?;
                 let request = TransferLeaderRequest { shard, to };
                 if let Err(status) = rpc::call(&channel, &request).await {
                     reason = format!("shard {shard}: {}", status.message());
                 }
-                old_leader = old_leader.or(Some(leader));
+                old_leader.get_or_insert(leader);
             }
+
             if Instant::now() > until {
                 return Err(Error::Other(reason));
             }
@@ -259,8 +275,9 @@ impl<'a> Members<'a> {
 
 /// The shards that a node leads.
 pub(super) fn led_by(views: &[NodeView], node: &str) -> Vec<u32> {
-    let node_view = views.iter().find(|view| view.node == node);
-    let shards = node_view.and_then(|view| view.reply.as_ref().ok()).into_iter();
-    let shards = shards.flat_map(|status| &status.shards);
-    shards.filter(|replica| replica.role() == Role::Leader).map(|replica| replica.shard).collect()
+    let Some(view) = views.iter().find(|view| view.node == node) else { return Vec::new() };
+    let Ok(status) = &view.reply else { return Vec::new() };
+
+    let led = status.shards.iter().filter(|replica| replica.role() == Role::Leader);
+    led.map(|replica| replica.shard).collect()
 }

@@ -200,9 +200,15 @@ pub(crate) enum ShardCommand {
     },
 }
 
-fn parse_replicas(text: &str) -> Result<usize, String> {
-    let replicas = text.parse().ok().filter(|replicas| [3, 5].contains(replicas));
-    replicas.ok_or_else(|| "a shard has 3 or 5 replicas".to_owned())
+#[derive(Debug, thiserror::Error)]
+#[error("a shard has 3 or 5 replicas")]
+struct InvalidReplicas;
+
+fn parse_replicas(text: &str) -> Result<usize, InvalidReplicas> {
+    match text.parse() {
+        Ok(replicas @ (3 | 5)) => Ok(replicas),
+        _ => Err(InvalidReplicas),
+    }
 }
 
 /// Runs a command of `tercet shard`.
@@ -220,7 +226,8 @@ pub(crate) async fn run_shard(
             commands::transfer_leader(options, shard, to.as_deref(), app).await
         }
         ShardCommand::Add { count, on } => {
-            let (cluster, mut records) = (options.cluster.nodes().await?, Vec::new());
+            let cluster = options.cluster.nodes().await?;
+            let mut records = Vec::new();
             for _ in 0..count {
                 let NewUnit { number, nodes } = add_unit(&cluster, NodeKind::Queue, &on).await?;
                 records.push(Record::default().with("shard", number + 1).with("voters", nodes));
@@ -231,9 +238,8 @@ pub(crate) async fn run_shard(
         ShardCommand::Move { shard, to } => {
             move_unit(&options.cluster.nodes().await?, NodeKind::Queue, shard - 1, &to).await?;
             let text = format!("shard {shard} is on nodes {}", to.join(", "));
-            options
-                .output
-                .result(&text, &Record::default().with("shard", shard).with("voters", to));
+            let record = Record::default().with("shard", shard).with("voters", to);
+            options.output.result(&text, &record);
             Ok(true)
         }
         ShardCommand::Rebalance { replicas, keep_queues, app } => {

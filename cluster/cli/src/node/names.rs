@@ -20,17 +20,19 @@ pub(super) fn resolve_among(nodes: &[NodeEntry], given: &str) -> Result<String, 
     }
 }
 
+/// As [`resolve_among`], for each name.
 pub(super) fn resolve_all(nodes: &[NodeEntry], given: &[String]) -> Result<Vec<String>, Error> {
     given.iter().map(|given| resolve_among(nodes, given)).collect()
 }
 
-/// As [`resolve_among`], for both servers. A host alone never stands for a payment node. Otherwise a command that is
-/// repeated would remove that, after the queue node beside it.
+/// As [`resolve_among`], for both servers. A host alone never stands for a payment node. Otherwise a repeated
+/// `node remove HOST` would remove the payment node of that host, after its queue node.
 pub(super) fn resolve(cluster: &ClusterFile, given: &str) -> Result<String, Error> {
     let is_of_app = cluster.app.iter().any(|node| node.grpc == given);
     resolve_among(if is_of_app { &cluster.app } else { &cluster.queue }, given)
 }
 
+/// Whether `given` is the name, the address or the host of `node`.
 pub(super) fn is_meant(node: &NodeEntry, given: &str) -> bool {
     [node.node.as_str(), &node.grpc, host_of(&node.grpc)]
         .iter()

@@ -32,8 +32,8 @@ impl NewNode {
         self.address.is_none()
     }
 
-    /// Starts the node if the cluster is local, in the zone of its `predecessor`. Returns all nodes of the cluster including the new
-    /// one, and the entry of the new one.
+    /// Starts the node if the cluster is local, in the zone of its `predecessor`. Returns all nodes of the
+    /// cluster including the new one, and the entry of the new one.
     pub(super) async fn start(
         &self,
         options: &CommonOptions,
@@ -45,6 +45,7 @@ impl NewNode {
                 "that is a queue node; name a payment node with its port, as in queue2:7401";
             return Err(Error::InvalidArgument(reason.to_owned()));
         }
+
         if let Some(address) = &self.address {
             let cluster = options.cluster.nodes().await?;
             let address = with_port(address, cluster.of(kind));
@@ -52,7 +53,7 @@ impl NewNode {
         }
 
         let directory = options.cluster.local().map_err(|error| match error {
-            Error::Other(_) => Error::Other("name the new node with --address HOST".to_owned()),
+            Error::NotLocal => Error::Other("name the new node with --address HOST".to_owned()),
             other => other,
         })?;
         let entry = local::start_new_node(&directory, kind, predecessor).await?;
@@ -68,7 +69,7 @@ fn with_port(address: &str, others: &[NodeEntry]) -> String {
     }
 }
 
-/// The node may still be starting.
+/// Asks the node at `address` for its name. It retries, because the node may still be starting.
 async fn ask_for_name(address: &str, kind: NodeKind) -> Result<String, Error> {
     if kind == NodeKind::App {
         connection::mark_as_app(address);
@@ -112,6 +113,7 @@ fn with_node(
             format!("no {kind} node is known that node {name} can join; name one with --server");
         return Err(Error::Other(reason));
     }
+
     match nodes.iter().find(|node| node.node == name) {
         Some(known) if known.grpc != address => {
             let reason =

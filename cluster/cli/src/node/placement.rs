@@ -38,6 +38,7 @@ pub(super) async fn wait_for_placement(
             None if placement.shards.is_empty() => "no node responds".to_owned(),
             None => return Ok((views, placement)),
         };
+
         if Instant::now() > until {
             return Err(Error::Other(reason));
         }
@@ -79,7 +80,7 @@ pub(super) async fn apply_moves(
                     members.change(shard, ShardChange::Promote { node }).await?;
                 }
                 MembershipChange::TransferLeader => {
-                    drop(members.transfer_leader(shard, None).await?);
+                    members.transfer_leader(shard, None).await?;
                 }
                 MembershipChange::Remove(node) => {
                     let keep_as_learner = false;
@@ -87,14 +88,26 @@ pub(super) async fn apply_moves(
                 }
             }
         }
-        let text = |verb: &str, node: &Option<String>| {
-            node.as_ref().map(|node| format!(", {verb} node {node}")).unwrap_or_default()
-        };
-        let (added, removed) =
-            (text("added", &replica_move.add), text("removed", &replica_move.remove));
-        progress.note(&format!("shard {shard}{added}{removed} ({} of {})", index + 1, moves.len()));
+
+        progress.note(&format!(
+            "{} ({} of {})",
+            describe_move(replica_move),
+            index + 1,
+            moves.len()
+        ));
     }
     Ok(())
+}
+
+fn describe_move(replica_move: &ReplicaMove) -> String {
+    let mut text = format!("shard {}", replica_move.shard);
+    if let Some(node) = &replica_move.add {
+        text += &format!(", added node {node}");
+    }
+    if let Some(node) = &replica_move.remove {
+        text += &format!(", removed node {node}");
+    }
+    text
 }
 
 /// Adds a node to the directory shard as a learner. Promotes it if that shard has fewer than
@@ -104,11 +117,12 @@ pub(super) async fn join_directory(
     entry: &NodeEntry,
     progress: &mut Progress,
 ) -> Result<(), Error> {
-    let (node, grpc) = (entry.node.as_str(), entry.grpc.as_str());
+    let node = entry.node.as_str();
     if is_given_up(&members.statuses().await, node) {
         return Err(Error::Other(format!("node {node} was given up as lost; use a new number")));
     }
-    members.change(DIRECTORY, ShardChange::Add { node, grpc }).await?;
+
+    members.change(DIRECTORY, ShardChange::Add { node, grpc: &entry.grpc }).await?;
     members.wait_for_catch_up(DIRECTORY, node, progress).await?;
     if members.shard_members(DIRECTORY).await?.voters.len() < REPLICAS {
         members.change(DIRECTORY, ShardChange::Promote { node }).await?;
@@ -197,13 +211,15 @@ pub(crate) struct ZoneRule {
 impl ZoneRule {
     /// Fails if `moves` break the rule, unless that is forced.
     pub(super) fn check(self, placement: &Placement, moves: &[ReplicaMove]) -> Result<(), Error> {
-        match placement.zone_broken_by(moves).filter(|_| !self.force) {
-            None => Ok(()),
-            Some((shard, zone)) => Err(Error::Other(format!(
-                "zone {zone} would hold a majority of shard {shard}, so no replica was moved; use a node \
-                 of another zone, or repeat the command with --force"
-            ))),
+        if self.force {
+            return Ok(());
         }
+        let Some((shard, zone)) = placement.zone_broken_by(moves) else { return Ok(()) };
+
+        Err(Error::Other(format!(
+            "zone {zone} would hold a majority of shard {shard}, so no replica was moved; use a node \
+             of another zone, or repeat the command with --force"
+        )))
     }
 }
 
@@ -222,17 +238,23 @@ pub(super) fn replacement_moves(
     node: &str,
     successor: &str,
 ) -> Vec<ReplicaMove> {
-    let shards = placement.shards.iter();
-    let shards_on_node = shards
-        .filter(|(_, members)| members.voters.contains(node) || members.learners.contains(node));
-    let replica_move = |(shard, members): (&u32, &ShardMembers)| {
+    let mut moves = Vec::new();
+    for (&shard, members) in &placement.shards {
+        let is_voter = members.voters.contains(node);
+        if !is_voter && !members.learners.contains(node) {
+            continue;
+        }
+
         // A learner that an interrupted move left behind needs no successor.
-        let needs_voter = members.voters.contains(node) || members.voters.len() < REPLICAS;
-        let add =
-            (needs_voter && !members.voters.contains(successor)).then(|| successor.to_owned());
-        ReplicaMove { shard: *shard, add, remove: Some(node.to_owned()) }
-    };
-    shards_on_node.map(replica_move).collect()
+        let needs_voter = is_voter || members.voters.len() < REPLICAS;
+        let add = if needs_voter && !members.voters.contains(successor) {
+            Some(successor.to_owned())
+        } else {
+            None
+        };
+        moves.push(ReplicaMove { shard, add, remove: Some(node.to_owned()) });
+    }
+    moves
 }
 
 #[cfg(test)]

@@ -51,18 +51,29 @@ pub(super) fn shards(views: &[NodeView]) -> BTreeMap<u32, Option<ShardLeader<'_>
 /// The voters of a shard that are up and have its committed entries.
 fn caught_up_voters<'a>(views: &'a [NodeView], leader: &ShardLeader<'_>) -> BTreeSet<&'a str> {
     let voters = voters(leader.status);
-    let is_caught_up = |node: &str, status: &StatusReply| {
-        replica(status, leader.status.shard).is_some_and(|replica| {
-            matches!(replica.role(), Role::Leader | Role::Follower)
-                && replica.halted.is_empty()
-                && replica.repairing.is_empty()
-                && !replica.cut_off
-                && !is_behind(node, replica, leader.status)
-        })
-    };
-    let caught_up = responding(views)
-        .filter(|(node, status)| voters.contains(node) && is_caught_up(node, status));
+    let caught_up = responding(views).filter(|(node, status)| {
+        voters.contains(node) && is_caught_up(node, status, leader.status)
+    });
     caught_up.map(|(node, _)| node).collect()
+}
+
+/// Whether a node has a working replica of the leader's shard, with the committed entries.
+fn is_caught_up(node: &str, status: &StatusReply, leader: &ShardStatus) -> bool {
+    let Some(replica) = replica(status, leader.shard) else { return false };
+    matches!(replica.role(), Role::Leader | Role::Follower)
+        && replica.halted.is_empty()
+        && replica.repairing.is_empty()
+        && !replica.cut_off
+        && !is_behind(node, replica, leader)
+}
+
+fn drained_nodes(views: &[NodeView]) -> BTreeSet<&str> {
+    responding(views).filter(|(_, status)| status.drained).map(|(node, _)| node).collect()
+}
+
+/// The voters of a shard that are caught up and not drained.
+fn possible_leaders<'a>(views: &'a [NodeView], leader: &ShardLeader<'_>) -> BTreeSet<&'a str> {
+    &caught_up_voters(views, leader) - &drained_nodes(views)
 }
 
 fn voters(status: &ShardStatus) -> BTreeSet<&str> {
@@ -77,6 +88,7 @@ pub(super) fn stop_blockers(views: &[NodeView], node: &str) -> Vec<String> {
     if shards.is_empty() {
         reasons.push("no node responds".to_owned());
     }
+
     for (shard, leader) in shards {
         let Some(leader) = leader else {
             reasons.push(format!("shard {shard} has no leader"));
@@ -86,6 +98,7 @@ pub(super) fn stop_blockers(views: &[NodeView], node: &str) -> Vec<String> {
         if !voters.contains(node) {
             continue;
         }
+
         let remaining =
             caught_up_voters(views, &leader).into_iter().filter(|other| *other != node).count();
         if remaining <= voters.len() / 2 {
@@ -107,16 +120,15 @@ pub(super) fn is_only_voter(views: &[NodeView], node: &str) -> bool {
 /// Reasons why a node must not be drained now: the other nodes must be able to lead its shards,
 /// also when one of them fails.
 pub(super) fn drain_blockers(views: &[NodeView], node: &str) -> Vec<String> {
-    let is_drained =
-        |other: &str| responding(views).any(|(name, status)| name == other && status.drained);
     let mut reasons = Vec::new();
     for (shard, leader) in shards(views) {
         let Some(leader) = leader else {
             reasons.push(format!("shard {shard} has no leader"));
             continue;
         };
-        let candidates = caught_up_voters(views, &leader).into_iter();
-        let remaining = candidates.filter(|other| *other != node && !is_drained(other)).count();
+
+        let remaining =
+            possible_leaders(views, &leader).into_iter().filter(|other| *other != node).count();
         let voters = voters(leader.status).len();
         if remaining <= voters / 2 && voters > 1 {
             reasons.push(format!("shard {shard}: only {remaining} voters would be able to lead"));
@@ -135,6 +147,7 @@ pub(super) fn transfer_blocker(
     if responding(views).next().is_some() && !known_shards(views).contains(&shard) {
         return Some(format!("shard {shard} not found"));
     }
+
     let node = node?;
     let Some((_, status)) = responding(views).find(|(name, _)| *name == node) else {
         return Some(format!("node {node} is not up"));
@@ -142,61 +155,103 @@ pub(super) fn transfer_blocker(
     if status.drained {
         return Some(format!("node {node} is drained; undo with: tercet node undrain {node}"));
     }
+
     let leader = shards(views).remove(&shard).flatten()?;
-    (!voters(leader.status).contains(node))
-        .then(|| format!("node {node} is not a voter of shard {shard}"))
+    if !voters(leader.status).contains(node) {
+        return Some(format!("node {node} is not a voter of shard {shard}"));
+    }
+    None
+}
+
+/// Who leads a shard, and who could.
+struct Leadership<'a> {
+    leader: &'a str,
+    candidates: BTreeSet<&'a str>,
 }
 
 /// The transfers that even out the number of shards that the nodes lead. Only voters that are
 /// caught up and not drained get a leadership.
 pub(super) fn leader_transfers(views: &[NodeView]) -> Vec<LeaderTransfer> {
-    let drained: BTreeSet<&str> =
-        responding(views).filter(|(_, status)| status.drained).map(|(node, _)| node).collect();
-    // For each shard, its leader and the nodes that could lead it.
-    let mut leaders: BTreeMap<u32, (&str, BTreeSet<&str>)> = BTreeMap::new();
-    let mut shards_led: BTreeMap<&str, usize> =
-        responding(views).map(|(node, _)| (node, 0)).collect();
-    let (shards_per_unit, mut followers) = (placement(views).shards_per_unit(), Vec::new());
+    let shards_per_unit = placement(views).shards_per_unit();
+
+    // Only the first shard of each unit is balanced.
+    let mut first_shards = BTreeMap::new();
+    let mut other_shards = BTreeMap::new();
     for (shard, leader) in shards(views) {
         let Some(leader) = leader else { continue };
-        let candidates = caught_up_voters(views, &leader).into_iter();
-        let candidates: BTreeSet<&str> =
-            candidates.filter(|node| !drained.contains(node)).collect();
-        let first = shard - shard.saturating_sub(1) % shards_per_unit;
-        if first != shard {
-            followers.push((shard, first, leader.node, candidates));
-            continue;
+        let leadership =
+            Leadership { leader: leader.node, candidates: possible_leaders(views, &leader) };
+        if first_of_unit(shard, shards_per_unit) == shard {
+            first_shards.insert(shard, leadership);
+        } else {
+            other_shards.insert(shard, leadership);
         }
-        *shards_led.entry(leader.node).or_default() += 1;
-        leaders.insert(shard, (leader.node, candidates));
     }
-    let mut transfers = Vec::new();
-    // Each transfer makes the counts more even, so the loop ends long before this bound.
-    for _ in 0..leaders.len().saturating_mul(leaders.len()) {
-        let count = |node: &str| shards_led.get(node).copied().unwrap_or(0);
-        let improvements = leaders.iter().filter_map(|(shard, (leader, candidates))| {
-            let to = candidates.iter().copied().min_by_key(|node| count(node))?;
-            let is_better = drained.contains(leader) || count(to) + 1 < count(leader);
-            is_better.then_some((*shard, *leader, to))
-        });
-        // Taking from the node with the most leaderships keeps the number of transfers low.
-        let best = improvements.max_by_key(|(_, from, _)| (drained.contains(from), count(from)));
-        let Some((shard, from, to)) = best else { break };
-        *shards_led.entry(from).or_default() -= 1;
-        *shards_led.entry(to).or_default() += 1;
-        if let Some((leader, _)) = leaders.get_mut(&shard) {
-            *leader = to;
-        }
-        transfers.push(LeaderTransfer { shard, from: from.to_owned(), to: to.to_owned() });
-    }
+    let mut transfers = even_out(&mut first_shards, &drained_nodes(views));
+
     // The other shards of a unit get the leader of its first.
-    for (shard, first, from, candidates) in followers {
-        let to = leaders.get(&first).map(|(to, _)| *to);
-        if let Some(to) = to.filter(|to| *to != from && candidates.contains(to)) {
+    for (shard, Leadership { leader, candidates }) in other_shards {
+        let Some(first) = first_shards.get(&first_of_unit(shard, shards_per_unit)) else {
+            continue;
+        };
+        if first.leader != leader && candidates.contains(first.leader) {
+            transfers.push(LeaderTransfer {
+                shard,
+                from: leader.to_owned(),
+                to: first.leader.to_owned(),
+            });
+        }
+    }
+    transfers
+}
+
+/// Units begin at shard 1. The directory, shard 0, stands alone.
+const fn first_of_unit(shard: u32, shards_per_unit: u32) -> u32 {
+    shard - shard.saturating_sub(1) % shards_per_unit
+}
+
+/// Plans transfers until none improves the balance, and records the new leaders in `shards`.
+fn even_out(
+    shards: &mut BTreeMap<u32, Leadership<'_>>,
+    drained: &BTreeSet<&str>,
+) -> Vec<LeaderTransfer> {
+    let mut transfers = Vec::new();
+
+    // Each transfer makes the counts more even, so the loop ends long before this bound.
+    for _ in 0..shards.len() * shards.len() {
+        let Some((shard, to)) = best_transfer(shards, drained) else { break };
+        if let Some(leadership) = shards.get_mut(&shard) {
+            let from = std::mem::replace(&mut leadership.leader, to);
             transfers.push(LeaderTransfer { shard, from: from.to_owned(), to: to.to_owned() });
         }
     }
     transfers
+}
+
+/// The shard whose leader should move next, and its new leader.
+fn best_transfer<'a>(
+    shards: &BTreeMap<u32, Leadership<'a>>,
+    drained: &BTreeSet<&str>,
+) -> Option<(u32, &'a str)> {
+    let mut shards_led: BTreeMap<&str, usize> = BTreeMap::new();
+    for leadership in shards.values() {
+        *shards_led.entry(leadership.leader).or_default() += 1;
+    }
+    let count = |node: &str| shards_led.get(node).copied().unwrap_or(0);
+
+    let mut improvements = Vec::new();
+    for (&shard, Leadership { leader, candidates }) in shards {
+        let Some(to) = candidates.iter().copied().min_by_key(|node| count(node)) else { continue };
+        if drained.contains(leader) || count(to) + 1 < count(leader) {
+            improvements.push((shard, to));
+        }
+    }
+
+    // Taking from the node with the most leaderships keeps the number of transfers low.
+    improvements.into_iter().max_by_key(|(shard, _)| {
+        let from = shards[shard].leader;
+        (drained.contains(from), count(from))
+    })
 }
 
 #[cfg(test)]
@@ -232,7 +287,7 @@ mod tests {
 
     fn with_node_down(mut views: Vec<NodeView>, dead: &str) -> Vec<NodeView> {
         let view = views.iter_mut().find(|view| view.node == dead).expect("a known node");
-        view.reply = Err("cannot be reached".to_owned());
+        *view = crate::admin::tests::down(dead);
         views
     }
 

@@ -23,10 +23,10 @@ use crate::admin::{NodeView, responding};
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::connection;
 use crate::error::Error;
-use crate::limits::LIST_PAGE_SIZE;
 use crate::output::{Confirmation, Progress, Record, host_name, note, with_hosts};
 use crate::queue::all_queues;
-use crate::target::{CommonOptions, all_pages};
+use crate::target::CommonOptions;
+use crate::topic::all_topics;
 use crate::units::format_time_ms;
 
 /// Options of `tercet recover`.
@@ -62,6 +62,7 @@ pub(crate) async fn recover(
     let losses = find_losses(&survivors(&views, &lost)?, &lost);
     // An interrupted run may have removed some of them.
     lost.retain(|node| views.iter().any(|view| view.node == *node) || is_member(&views, node));
+
     let mut report: Vec<String> = losses.iter().map(|loss| describe(kind, loss)).collect();
     if kind == NodeKind::Queue {
         report.extend(describe_lost_names(options, &losses).await);
@@ -73,22 +74,26 @@ pub(crate) async fn recover(
         (true, false) => "every shard has kept its majority, so nothing is lost".to_owned(),
         (true, true) => "these nodes were given up and removed before".to_owned(),
     };
+
     if recover.dry_run {
         options.output.result(&plan, &record.with("recovered", false));
         return Ok(true);
     }
+
     note(&plan);
     check_survivors(kind, &losses, recover.abandon)?;
     if !lost.is_empty() {
         let names = lost.iter().map(|node| host_name(node)).collect::<Vec<_>>().join(", ");
         recover.confirmation.confirm(&format!("Give up nodes {names} for ever?"))?;
-        // The cluster forgets their hosts.
+        // The cluster forgets the hosts of these nodes, so the hint has their numbers.
         note(&format!(
             "if this is interrupted, continue with: tercet recover --lost {}",
             Vec::from_iter(lost.clone()).join(",")
         ));
         give_up(&members, &views, &lost).await?;
     }
+
+    // No log of a shard without a majority grows any more, so the survivors are final now.
     let views = members.statuses().await;
     let statuses = survivors(&views, &lost)?;
     let losses = find_losses(&statuses, &lost);
@@ -96,6 +101,7 @@ pub(crate) async fn recover(
     for loss in &losses {
         recover_shard(&members, &statuses, loss, &lost).await?;
     }
+
     let mut lines = vec![format!("shards recovered: {}", losses.len())];
     lines.extend(regrow(options, &cluster, kind, &lost).await?);
     if kind == NodeKind::App && losses.iter().any(|loss| loss.shard != DIRECTORY) {
@@ -106,11 +112,12 @@ pub(crate) async fn recover(
 }
 
 fn kind_of_all(nodes: &[String]) -> Result<NodeKind, Error> {
-    let is_app = |node: &String| NodeEntry::kind_of(node) == NodeKind::App;
-    match (nodes.iter().any(is_app), nodes.iter().all(is_app)) {
+    let has_app_node = nodes.iter().any(|node| NodeEntry::kind_of(node) == NodeKind::App);
+    let has_queue_node = nodes.iter().any(|node| NodeEntry::kind_of(node) == NodeKind::Queue);
+    match (has_app_node, has_queue_node) {
         (false, _) => Ok(NodeKind::Queue),
-        (true, true) => Ok(NodeKind::App),
-        (true, false) => Err(Error::InvalidArgument(
+        (true, false) => Ok(NodeKind::App),
+        (true, true) => Err(Error::InvalidArgument(
             "recover the queue nodes first, and the app nodes with a second command".to_owned(),
         )),
     }
@@ -125,7 +132,11 @@ fn check_names(
     let unknown = lost.iter().filter(|node| !is_member(views, node) && !is_given_up(views, node));
     for node in unknown {
         if let Err(error) = cluster.find(node) {
-            let other = node.strip_prefix('a').map_or_else(|| format!("a{node}"), str::to_owned);
+            // The operator may mean the node of the other server with the same number.
+            let other = match node.strip_prefix('a') {
+                Some(number) => number.to_owned(),
+                None => format!("a{node}"),
+            };
             return Err(match cluster.find(&other) {
                 Ok(_) => Error::Other(format!("{error}; did you mean {other}?")),
                 Err(_) => error,
@@ -154,6 +165,7 @@ fn survivors<'a>(
             (Ok(_), false) | (Err(_), true) => {}
         }
     }
+
     let statuses: Vec<&StatusReply> = responding(views).map(|(_, status)| status).collect();
     // A replica that was away may list a node that has left since. Or that node is new, and has the
     // most recent log.
@@ -169,6 +181,7 @@ fn survivors<'a>(
             )));
         }
     }
+
     if statuses.is_empty() {
         return Err(Error::Other("no node has survived; restore a backup".to_owned()));
     }
@@ -187,6 +200,7 @@ fn describe(kind: NodeKind, ShardLoss { shard, survivor }: &ShardLoss) -> String
         let advice = advice_without_survivor(kind, *shard);
         return format!("shard {shard} has no survivor, and all its data is lost; {advice}");
     };
+
     let what = match (kind, *shard) {
         (NodeKind::Queue, DIRECTORY) => {
             "new shards, and changes of key pairs, roles, quotas and data keys; a revoked key may \
@@ -213,6 +227,7 @@ async fn describe_lost_names(options: &CommonOptions, losses: &[ShardLoss]) -> V
     if dead.is_empty() || dead.contains(&DIRECTORY) {
         return Vec::new();
     }
+
     match list_names(options).await {
         Ok(names) => {
             let lost = names.into_iter().filter(|(shard, _)| dead.contains(shard));
@@ -224,12 +239,10 @@ async fn describe_lost_names(options: &CommonOptions, losses: &[ShardLoss]) -> V
 
 /// All queues and topics, each after its shard.
 async fn list_names(options: &CommonOptions) -> Result<Vec<(u32, String)>, Error> {
-    let client = &options.cluster.queue_client().await?;
-    let topics = all_pages(|after| async move {
-        client.list_topics("", &after, LIST_PAGE_SIZE).await.map(|page| (page.topics, page.next))
-    });
-    let (queues, topics) =
-        futures::try_join!(all_queues(client, ""), topics).map_err(Error::call("list"))?;
+    let client = options.cluster.queue_client().await?;
+    let listed = futures::try_join!(all_queues(&client, ""), all_topics(&client, ""));
+    let (queues, topics) = listed.map_err(Error::call("list"))?;
+
     let queues = queues.into_iter().map(|it| (it.shard, format!("queue {}", it.queue)));
     let topics = topics.into_iter().map(|it| (it.shard, format!("topic {}", it.topic)));
     Ok(queues.chain(topics).collect())
@@ -257,6 +270,7 @@ fn check_survivors(kind: NodeKind, losses: &[ShardLoss], may_abandon: bool) -> R
     Err(Error::Other(format!("shard {shard} has no survivor; {advice}")))
 }
 
+/// Makes every responding node refuse the `lost` ones for ever.
 async fn give_up(
     members: &Members<'_>,
     views: &[NodeView],
@@ -270,6 +284,7 @@ async fn give_up(
     Ok(())
 }
 
+/// Continues a shard from its survivor. Without one, the node with the fewest replicas starts it empty.
 async fn recover_shard(
     members: &Members<'_>,
     statuses: &[&StatusReply],
@@ -278,12 +293,14 @@ async fn recover_shard(
 ) -> Result<(), Error> {
     let emptiest = statuses.iter().min_by_key(|status| status.shards.len()).map(|it| &it.node);
     let Some(node) = survivor.as_ref().map(|it| &it.node).or(emptiest) else { return Ok(()) };
+
     let lost = lost.iter().cloned().collect();
     let request = RecoverShardRequest { shard: *shard, lost, abandon: survivor.is_none() };
     let reply = rpc::call(&connection::authorized(members.address(node)?)?, &request).await;
     reply.map_err(|status| {
         Error::Other(format!("shard {shard}: {}; repeat the command", status.message()))
     })?;
+
     members.shard_members(*shard).await?;
     note(&format!("shard {shard} has a leader again, on node {node}"));
     Ok(())
@@ -301,14 +318,17 @@ async fn regrow(
     let nodes = live_nodes(&members).await?;
     spread_directory(&members).await?;
     apply_moves(&members, &placement.regrow(&nodes), &mut Progress::default()).await?;
+
     let mut steps = Vec::new();
     if nodes.len() < REPLICAS {
-        let (count, flag) = (nodes.len(), if kind == NodeKind::App { " --app" } else { "" });
+        let count = nodes.len();
+        let flag = if kind == NodeKind::App { " --app" } else { "" };
         steps.push(format!(
             "only {count} of {REPLICAS} nodes are left, so the next loss may be final; add nodes \
              with: tercet node add{flag}"
         ));
     }
+
     for node in lost {
         if nodes.len() >= REPLICAS {
             leave_all_shards(&members, node, None).await?;

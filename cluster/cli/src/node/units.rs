@@ -25,30 +25,35 @@ pub struct NewUnit {
 }
 
 /// Adds a unit on `nodes`, or on the nodes with the fewest replicas if that is empty. Returns when
-/// its shards have leaders.
+/// its shards have leaders. Fails with `InvalidArgument` if `nodes` are no valid members.
 pub async fn add_unit(
     cluster: &ClusterFile,
     kind: NodeKind,
     nodes: &[String],
 ) -> Result<NewUnit, Error> {
     let members = Members::of_kind(cluster, kind);
-    let nodes = &super::names::resolve_all(cluster.of(kind), nodes)?[..];
-    let ((_, placement), live) = (wait_for_placement(&members).await?, live_nodes(&members).await?);
-    let nodes = match nodes {
-        [] => placement.new_unit(&live),
-        nodes => check_nodes(&placement, nodes, &live).map(|_| nodes.to_vec())?,
-    };
+    let mut nodes = super::names::resolve_all(cluster.of(kind), nodes)?;
+    let (_, placement) = wait_for_placement(&members).await?;
+    let live = live_nodes(&members).await?;
+    if nodes.is_empty() {
+        nodes = placement.new_unit(&live);
+    } else {
+        check_nodes(&placement, &nodes, &live)?;
+    }
+
     let first = placement.shards.keys().next_back().map_or(1, |last| last + 1);
     members.change(first, ShardChange::Create { nodes: &nodes }).await?;
     for shard in first..first + placement.shards_per_unit() {
         members.shard_members(shard).await?;
     }
+
     spread_directory_over_sets(&members).await?;
     warn_of_zones(&members).await;
     Ok(NewUnit { number: placement.unit_of(first), nodes })
 }
 
-/// Moves all shards of a unit to `nodes`. The first of them becomes their leader.
+/// Moves all shards of a unit to `nodes`. The first of them becomes their leader. Fails if the unit is unknown,
+/// if `nodes` are no valid members, or if one of them goes down.
 pub async fn move_unit(
     cluster: &ClusterFile,
     kind: NodeKind,
@@ -57,6 +62,7 @@ pub async fn move_unit(
 ) -> Result<(), Error> {
     let members = Members::of_kind(cluster, kind);
     let nodes = &super::names::resolve_all(cluster.of(kind), nodes)?[..];
+
     let views = members.statuses().await;
     let mut placement = placement(&views);
     let mut shards = known_shards(&views);
@@ -65,20 +71,23 @@ pub async fn move_unit(
         let list = if kind == NodeKind::App { "redpacket-app set" } else { "tercet shard" };
         return Err(Error::Other(format!("no node reports it; see: {list} list")));
     }
+
     for shard in &shards {
         placement.shards.insert(*shard, members.shard_members(*shard).await?);
     }
     let voters = check_nodes(&placement, nodes, &live_nodes(&members).await?)?;
+
+    let moves = placement.move_unit(unit, &voters);
     let moved = async {
-        apply_moves(&members, &placement.move_unit(unit, &voters), &mut Progress::default())
-            .await?;
+        apply_moves(&members, &moves, &mut Progress::default()).await?;
         for shard in shards {
             members.transfer_leader(shard, nodes.first().map(String::as_str)).await?;
         }
         Ok::<_, Error>(())
     };
     let moved = moved.await;
-    // A step may fail for that reason, or the move may end with a replica too few.
+
+    // If a new member has gone down, a step may have failed for that reason, or the unit may lack a replica.
     let responding = responding_nodes(&members.statuses().await);
     if let Some(node) = voters.difference(&responding).next() {
         let step = moved.err().map(|error| format!(" ({error})")).unwrap_or_default();
@@ -88,18 +97,21 @@ pub async fn move_unit(
         )));
     }
     moved?;
+
     spread_directory_over_sets(&members).await?;
     warn_of_zones(&members).await;
     Ok(())
 }
 
-/// The members of all shards but the directory. A shard without a leader has none.
+/// The members of all shards but the directory. A shard without a leader has none. Fails if no node responds.
 pub async fn list_units(cluster: &ClusterFile, kind: NodeKind) -> Result<Placement, Error> {
     let views = Members::of_kind(cluster, kind).statuses().await;
-    let (mut placement, shards) = (placement(&views), known_shards(&views));
+    let mut placement = placement(&views);
+    let shards = known_shards(&views);
     if shards.is_empty() {
         return Err(Error::Other(format!("no {kind} node responds")));
     }
+
     for shard in shards.into_iter().filter(|shard| *shard > 0) {
         placement.shards.entry(shard).or_default();
     }
@@ -114,16 +126,21 @@ fn check_nodes(
     live: &BTreeSet<String>,
 ) -> Result<BTreeSet<String>, Error> {
     let voters: BTreeSet<String> = nodes.iter().cloned().collect();
-    let is_avoidable =
-        || placement.majority_zone(&placement.new_unit(live).into_iter().collect()).is_none();
-    let reason = if let Some(node) = voters.difference(live).next() {
-        format!("node {node} is down, or not in the cluster")
-    } else if voters.len() < nodes.len() || ![REPLICAS.min(live.len()), 5].contains(&nodes.len()) {
-        "name 3 or 5 different nodes".to_owned()
-    } else if let Some(zone) = placement.majority_zone(&voters).filter(|_| is_avoidable()) {
-        format!("zone {zone} would hold a majority of the replicas; name nodes of three zones")
-    } else {
-        return Ok(voters);
-    };
-    Err(Error::InvalidArgument(reason))
+    if let Some(node) = voters.difference(live).next() {
+        return Err(Error::InvalidArgument(format!("node {node} is down, or not in the cluster")));
+    }
+    if voters.len() < nodes.len() || ![REPLICAS.min(live.len()), 5].contains(&nodes.len()) {
+        return Err(Error::InvalidArgument("name 3 or 5 different nodes".to_owned()));
+    }
+
+    if let Some(zone) = placement.majority_zone(&voters) {
+        let best_choice = placement.new_unit(live).into_iter().collect();
+        if placement.majority_zone(&best_choice).is_none() {
+            let reason = format!(
+                "zone {zone} would hold a majority of the replicas; name nodes of three zones"
+            );
+            return Err(Error::InvalidArgument(reason));
+        }
+    }
+    Ok(voters)
 }

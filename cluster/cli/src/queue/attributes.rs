@@ -12,7 +12,23 @@ use tercet_proto::attributes::{ATTRIBUTES, Attribute, Field, Value};
 use tercet_proto::controls::SPELLING_PREFIX;
 
 use super::messages::parse_name_value;
+use crate::error::Cause;
 use crate::output::Record;
+
+/// Why the value of an option is invalid.
+#[derive(Debug, thiserror::Error)]
+enum OptionError {
+    #[error(transparent)]
+    Value(Cause),
+    #[error("write it as 'NAME: max-in-flight=2 max-rate=5/s'")]
+    TenantMissing,
+}
+
+impl OptionError {
+    fn value(cause: impl Into<Cause>) -> Self {
+        Self::Value(cause.into())
+    }
+}
 
 /// Turns message tracing on or off.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
@@ -33,7 +49,7 @@ impl From<TraceOption> for Option<bool> {
 
 /// The value that a pair of flags `--x` and `--no-x` sets, or `None` if neither is given.
 pub(crate) fn resolve_flag_pair(is_on: bool, is_off: bool) -> Option<bool> {
-    (is_on || is_off).then_some(is_on)
+    if is_on || is_off { Some(is_on) } else { None }
 }
 
 /// Attributes of a queue.
@@ -112,6 +128,7 @@ fn options_for(attribute: &'static Attribute) -> Vec<Arg> {
     let option = Arg::new(attribute.name).long(attribute.name).help(attribute.help);
     // Only users of CMQ need it.
     let option = option.hide_short_help(attribute.name == "rewind");
+
     let value_name = match attribute.field {
         Field::Messages(_) | Field::Limit(_) => "MESSAGES",
         Field::Bytes(_) => "BYTES",
@@ -124,6 +141,7 @@ fn options_for(attribute: &'static Attribute) -> Vec<Arg> {
             return flags.map(|flag| flag.action(ArgAction::SetTrue)).into();
         }
     };
+
     vec![option.value_name(value_name).value_parser(|text: &str| checked(attribute, text))]
 }
 
@@ -132,8 +150,8 @@ fn off_name(attribute: &Attribute) -> String {
 }
 
 /// Returns `text` if it is a value of the attribute.
-fn checked(attribute: &Attribute, text: &str) -> Result<String, String> {
-    attribute.set(&mut QueueAttributes::default(), text)?;
+fn checked(attribute: &Attribute, text: &str) -> Result<String, OptionError> {
+    attribute.set(&mut QueueAttributes::default(), text).map_err(OptionError::value)?;
     Ok(text.to_owned())
 }
 
@@ -142,16 +160,17 @@ fn given_text(attribute: &Attribute, matches: &ArgMatches) -> Option<String> {
     if !matches!(attribute.field, Field::Switch { .. }) {
         return matches.get_one::<String>(attribute.name).cloned();
     }
+
     let is_on = matches.get_flag(attribute.name);
     let is_off = matches.get_flag(&off_name(attribute));
     resolve_flag_pair(is_on, is_off).map(|is_on| is_on.to_string())
 }
 
 /// Parses `NAME: LIMITS`. Only the name can contain a colon.
-fn parse_tenant_limits(text: &str) -> Result<(String, TenantLimits), String> {
-    let (name, limits) =
-        text.rsplit_once(':').ok_or("write it as 'NAME: max-in-flight=2 max-rate=5/s'")?;
-    Ok((name.to_owned(), limits.trim().parse()?))
+fn parse_tenant_limits(text: &str) -> Result<(String, TenantLimits), OptionError> {
+    let (name, limits) = text.rsplit_once(':').ok_or(OptionError::TenantMissing)?;
+    let limits = limits.trim().parse::<TenantLimits>().map_err(OptionError::value)?;
+    Ok((name.to_owned(), limits))
 }
 
 impl From<AttributeOptions> for QueueAttributes {
@@ -179,20 +198,24 @@ pub(super) fn with_attributes(record: Record, attributes: &QueueAttributes) -> R
         Some(DeadLetterCount::Age) => "seconds",
         _ => "failures",
     };
-    let text = policy.map_or("-".to_owned(), |policy| {
-        format!("{} after {} {unit}", policy.queue, policy.max_times)
-    });
+    let policy_text = match policy {
+        Some(policy) => format!("{} after {} {unit}", policy.queue, policy.max_times),
+        None => "-".to_owned(),
+    };
+
     let transactions = attributes.transaction.map(|policy| {
         format!(
             "first check after {}s, slowest after {} checks",
             policy.first_check_s, policy.max_checks
         )
     });
+
     let mut metadata = attributes.metadata.clone();
     metadata.retain(|key, _| !key.starts_with(SPELLING_PREFIX));
     let tenants = attributes.tenants.iter();
     let tenants: BTreeMap<String, String> =
         tenants.map(|(name, limits)| (name.clone(), limits.to_string())).collect();
+
     ATTRIBUTES
         .iter()
         .fold(record, |record, attribute| with_single_value(record, attribute, attributes))
@@ -200,7 +223,7 @@ pub(super) fn with_attributes(record: Record, attributes: &QueueAttributes) -> R
         .with("transactions", transactions.as_deref())
         .shown_if("transactions", transactions.is_some())
         .with_text("tenant_limits", json!(tenants), format_pairs(&tenants, ": "))
-        .with_text("dead_letter_queue", policy.map(|policy| policy.queue.as_str()), text)
+        .with_text("dead_letter_queue", policy.map(|policy| policy.queue.as_str()), policy_text)
         .with_text("metadata", json!(metadata), format_pairs(&metadata, "="))
 }
 

@@ -34,6 +34,7 @@ pub(super) async fn list(options: &CommonOptions, queue: &str) -> Result<(), Err
 pub(super) async fn deletion_warning(options: &CommonOptions, queue: &str) -> Option<String> {
     let request = ListFlowsRequest { queue: queue.to_owned(), ..ListFlowsRequest::default() };
     let channel = options.cluster.queue_channel().await.ok()?;
+
     let mut flows = match tokio::time::timeout(WARNING_TIMEOUT, flow::list(&channel, request)).await
     {
         Ok(Ok(flows)) => flows,
@@ -43,14 +44,17 @@ pub(super) async fn deletion_warning(options: &CommonOptions, queue: &str) -> Op
             return Some(format!("it is not known in time whether others depend on queue {queue}"));
         }
     };
+
+    // The source of a schedule begins with the name of its queue.
     flows.retain(|flow| !flow.source.starts_with(&format!("{queue}:")));
-    (!flows.is_empty()).then(|| {
-        format!(
-            "queue {queue} gets messages from {}. Without it, those of SNS subscriptions are dropped or \
-             become dead letters, and others wait at their source; see: tercet queue inflows {queue}",
-            first_sources(&flows)
-        )
-    })
+    if flows.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "queue {queue} gets messages from {}. Without it, those of SNS subscriptions are dropped or \
+         become dead letters, and others wait at their source; see: tercet queue inflows {queue}",
+        first_sources(&flows)
+    ))
 }
 
 fn first_sources(flows: &[Flow]) -> String {
@@ -65,6 +69,7 @@ pub(super) async fn cut(
     confirmation: Confirmation,
 ) -> Result<(), Error> {
     let channel = options.cluster.queue_channel().await?;
+
     let mut request =
         CutInflowRequest { queue: queue.clone(), source: source.clone(), dry_run: true };
     let deleted =
@@ -78,13 +83,12 @@ pub(super) async fn cut(
 
     request.dry_run = false;
     rpc::call(&channel, &request).await.map_err(|status| to_error(&request.queue, &status))?;
+
     let text = format!("nothing flows from {} into queue {}", request.source, request.queue);
-    options.output.result(
-        &text,
-        &Record::default()
-            .with("queue", request.queue)
-            .with("source", request.source)
-            .with("deleted", deleted),
-    );
+    let record = Record::default()
+        .with("queue", request.queue)
+        .with("source", request.source)
+        .with("deleted", deleted);
+    options.output.result(&text, &record);
     Ok(())
 }

@@ -25,7 +25,7 @@ pub(super) fn with_counts(record: Record, queue: Option<&GetQueueReply>) -> Reco
         .with_text("oldest_ms", oldest_ms, oldest_ms.map_or("-".to_owned(), format_duration_ms))
 }
 
-/// Adds the books of a queue or a subscription: what came in = what is stored + what left, by reason.
+/// Adds the accounting of a queue or a subscription: what came in = what is stored + what left, by reason.
 pub(crate) fn with_books(record: Record, counters: &QueueCounters) -> Record {
     let mut terms = vec![format!("{} stored", counters.stored())];
     for (reason, count) in counters.left() {
@@ -43,23 +43,25 @@ pub(crate) fn with_books(record: Record, counters: &QueueCounters) -> Record {
 pub(super) async fn inspect(client: &Client, output: Output, queue: &str) -> Result<(), Error> {
     let counts = client.get_queue(queue).await.map_err(Error::queue(queue))?;
     let reply = client.inspect_queue(queue).await.map_err(Error::queue(queue))?;
+
     let summary = with_counts(Record::default().with("queue", queue), Some(&counts));
     let summary = with_books(summary, &counts.counters.unwrap_or_default());
     let summary = with_overrides(summary, &counts.overrides);
-    let [groups, consumers, tenants] = tables(queue, &reply);
+    let Tables { groups, consumers, tenants } = tables(queue, &reply);
+
     if output == Output::Json {
-        let json = |records: &[Record]| Value::from_iter(records.iter().map(Record::json));
         let record = summary
             .with("waits", Value::from_iter(reply.waits.iter().map(wait_json)))
             .with("dead_letter_blocked", counts.dead_letter_blocked)
             .with("reached_limits", Value::from_iter(reply.reached_limits.clone()))
-            .with("blocked_groups", json(&groups))
-            .with("consumers", json(&consumers))
-            .with("tenants", json(&tenants))
+            .with("blocked_groups", json_list(&groups))
+            .with("consumers", json_list(&consumers))
+            .with("tenants", json_list(&tenants))
             .with("tenants_sampled", reply.tenants_sampled);
         output.details(&record);
         return Ok(());
     }
+
     output.details(&summary);
     let attributes = counts.attributes.unwrap_or_default();
     warn_of_short_retention(queue, &attributes);
@@ -68,7 +70,8 @@ pub(super) async fn inspect(client: &Client, output: Output, queue: &str) -> Res
     }
 
     let mut waits: Vec<String> = reply.waits.iter().map(|wait| printable(&wait.text)).collect();
-    if let Some(policy) = attributes.dead_letter.filter(|_| !counts.dead_letter_blocked.is_empty())
+    if let Some(policy) = attributes.dead_letter
+        && !counts.dead_letter_blocked.is_empty()
     {
         waits.push(format!(
             "dead letters cannot move to {}: {}",
@@ -90,6 +93,7 @@ pub(super) async fn inspect(client: &Client, output: Output, queue: &str) -> Res
             out(&format!("\n{title}:\n{text}"));
         }
     }
+
     if let Some(first) = reply.blocked_groups.first() {
         let id = &first.message_id;
         out(&format!("\nLook at a message first: tercet message show {queue} {id}"));
@@ -98,8 +102,19 @@ pub(super) async fn inspect(client: &Client, output: Output, queue: &str) -> Res
     Ok(())
 }
 
-/// The blocked groups, the consumers and the tenants.
-fn tables(queue: &str, reply: &InspectQueueReply) -> [Vec<Record>; 3] {
+fn json_list(records: &[Record]) -> Value {
+    records.iter().map(Record::json).collect()
+}
+
+/// The rows of the tables that `inspect` prints.
+struct Tables {
+    /// The blocked message groups.
+    groups: Vec<Record>,
+    consumers: Vec<Record>,
+    tenants: Vec<Record>,
+}
+
+fn tables(queue: &str, reply: &InspectQueueReply) -> Tables {
     let groups = reply.blocked_groups.iter().map(|group| {
         Record::default()
             .with("group", group.group.as_str())
@@ -109,6 +124,7 @@ fn tables(queue: &str, reply: &InspectQueueReply) -> [Vec<Record>; 3] {
             .with("received", group.times_received)
             .with("free_it_with", format!("tercet message delete {queue} {}", group.message_id))
     });
+
     let consumers = reply.consumers.iter().map(|consumer| {
         Record::default()
             .with("name", consumer.key_name.as_str())
@@ -117,6 +133,7 @@ fn tables(queue: &str, reply: &InspectQueueReply) -> [Vec<Record>; 3] {
             .with_time("last_receive_ms", consumer.last_receive_ms)
             .with("in_flight", consumer.in_flight)
     });
+
     let tenants = reply.tenants.iter().map(|tenant| {
         let record = Record::default()
             .with("tenant", tenant.tenant.as_str())
@@ -125,7 +142,12 @@ fn tables(queue: &str, reply: &InspectQueueReply) -> [Vec<Record>; 3] {
             .with("retrying", tenant.retrying);
         with_wait(record, tenant.wait.as_ref())
     });
-    [groups.collect(), consumers.collect(), tenants.collect()].map(without_empty_columns)
+
+    Tables {
+        groups: without_empty_columns(groups.collect()),
+        consumers: without_empty_columns(consumers.collect()),
+        tenants: without_empty_columns(tenants.collect()),
+    }
 }
 
 #[cfg(test)]

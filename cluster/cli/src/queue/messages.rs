@@ -56,17 +56,20 @@ impl Bodies {
             }
             return Ok(ids);
         }
+
         let name = self.file.as_deref().unwrap_or(Path::new("standard input"));
         let input: Box<dyn Read> = match &self.file {
             Some(file) => Box::new(File::open(file).map_err(Error::on(file))?),
             None => Box::new(io::stdin().lock()),
         };
         let mut input = BufReader::new(input);
+
         if !self.lines {
             let mut body = Vec::new();
             input.read_to_end(&mut body).map_err(Error::on(name))?;
             return send(vec![Bytes::from(body)]).await;
         }
+
         let mut batch: Vec<Bytes> = Vec::new();
         loop {
             let mut line = Vec::new();
@@ -77,6 +80,7 @@ impl Bodies {
             if !line.is_empty() {
                 batch.push(Bytes::from(line));
             }
+
             // If the input buffer is empty, the next read may block, so the batch is sent before it
             // is full.
             let should_send = input.buffer().is_empty()
@@ -101,14 +105,19 @@ fn with_sent_count(sent: usize, error: Error) -> Error {
     Error::Other(format!("{error}; {sent} messages were sent before this one"))
 }
 
+/// An argument lacks its `=`.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("write it as NAME=VALUE")]
+pub(crate) struct NotNameValue;
+
 /// Parses `NAME=VALUE`.
-pub(crate) fn parse_name_value(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("write it as NAME=VALUE")?;
+pub(crate) fn parse_name_value(text: &str) -> Result<(String, String), NotNameValue> {
+    let (name, value) = text.split_once('=').ok_or(NotNameValue)?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
 /// Parses an attribute, `NAME=VALUE` or `NAME:TYPE=VALUE`.
-pub(crate) fn parse_attribute(text: &str) -> Result<MessageAttribute, String> {
+pub(crate) fn parse_attribute(text: &str) -> Result<MessageAttribute, NotNameValue> {
     parse_name_value(text).map(|(name, value)| attribute(&name, value))
 }
 
@@ -157,6 +166,7 @@ pub(super) async fn send(
     let SendOptions { queue, bodies, delay, headers, attributes, priority, group, dedup_id } =
         options;
     let (group, tenant) = group_or_tenant(&queue, group);
+
     bodies.check_dedup_id(&dedup_id)?;
     if !dedup_id.is_empty() {
         let attributes = client.get_queue(&queue).await.map_err(Error::queue(&queue))?.attributes;
@@ -167,6 +177,7 @@ pub(super) async fn send(
             )));
         }
     }
+
     let template = NewMessage {
         delay_ms: delay.map(millis),
         headers: headers.into_iter().collect(),
@@ -177,9 +188,10 @@ pub(super) async fn send(
         dedup_id,
         ..NewMessage::default()
     };
+
     let ids = bodies.send(|batch| {
-        let message = |body| NewMessage { body, ..template.clone() };
-        let sent = client.send(&queue, batch.into_iter().map(message).collect());
+        let messages = batch.into_iter().map(|body| NewMessage { body, ..template.clone() });
+        let sent = client.send(&queue, messages.collect());
         async {
             let sent = sent.await.map_err(Error::queue(&queue))?;
             let ids = sent.message_ids;
@@ -233,8 +245,10 @@ pub(super) async fn receive(
     if options.raw && output == Output::Json {
         return Err(Error::InvalidArgument("--raw prints no JSON; leave out -o json".to_owned()));
     }
+
     let queue = &options.queue;
-    let (mut received, until) = (0, Instant::now() + options.wait);
+    let until = Instant::now() + options.wait;
+    let mut received = 0;
     while received < options.count {
         let wait =
             if received == 0 { until.duration_since(Instant::now()) } else { Duration::ZERO };
@@ -252,19 +266,14 @@ pub(super) async fn receive(
             }
             break;
         }
+
         let printed = if options.raw {
             print_bodies(&messages)
         } else {
-            let record = |message: &Message| {
-                let record = Record::default()
-                    .with("id", message.message_id.as_str())
-                    .with("receipt_handle", message.receipt.as_str());
-                with_message(record, message)
-                    .with_time("invisible_until_ms", message.lease_until_ms)
-                    .wide()
-            };
-            output.stream(&messages.iter().map(record).collect::<Vec<_>>(), received == 0)
+            let records: Vec<Record> = messages.iter().map(received_record).collect();
+            output.stream(&records, received == 0)
         };
+
         // A message that was not printed must not be acknowledged.
         printed.map_err(Error::on(Path::new("standard output")))?;
         if options.ack {
@@ -274,6 +283,13 @@ pub(super) async fn receive(
         received += messages.len();
     }
     Ok(received > 0)
+}
+
+fn received_record(message: &Message) -> Record {
+    let record = Record::default()
+        .with("id", message.message_id.as_str())
+        .with("receipt_handle", message.receipt.as_str());
+    with_message(record, message).with_time("invisible_until_ms", message.lease_until_ms).wide()
 }
 
 fn print_bodies(messages: &[Message]) -> io::Result<()> {

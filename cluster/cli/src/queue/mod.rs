@@ -189,7 +189,9 @@ pub(crate) enum QueueCommand {
 
 /// Runs a command.
 pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Result<bool, Error> {
-    let (client, output) = (options.cluster.queue_client().await?, options.output);
+    let client = options.cluster.queue_client().await?;
+    let output = options.output;
+
     match command {
         QueueCommand::Create { queue, attributes } => {
             create(&client, output, &queue, attributes.into()).await?;
@@ -219,6 +221,7 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
                 note(&format!("warning: {warning}"));
             }
             confirmation.confirm(&format!("Delete queue {queue} with all its messages?"))?;
+
             client.delete_queue(&queue).await.map_err(Error::queue(&queue))?;
             let text = format!("queue {queue} deleted");
             output.result(&text, &Record::default().with("queue", queue));
@@ -312,30 +315,41 @@ pub(crate) async fn all_queues(
     client: &Client,
     search: &str,
 ) -> Result<Vec<QueueName>, tercet_client::Error> {
-    let page = |after: String| async move {
-        client.list_queues(search, &after, LIST_PAGE_SIZE).await.map(|it| (it.queues, it.next))
-    };
-    all_pages(page).await
+    let queues = all_pages(|after| async move {
+        let page = client.list_queues(search, &after, LIST_PAGE_SIZE).await?;
+        Ok((page.queues, page.next))
+    });
+    queues.await
 }
 
 /// Asks each queue for its counts, because the overview of a node needs the permission to read all
 /// queues. A queue whose shard is down is listed without counts.
 async fn list(client: &Client, output: Output, search: &str) -> Result<(), Error> {
     let queues = all_queues(client, search).await.map_err(Error::call("queue list"))?;
-    let records = stream::iter(queues).map(|listed| async move {
-        let reply = timeout(COUNTS_TIMEOUT, client.get_queue(&listed.queue)).await;
-        let reply = reply.ok().and_then(Result::ok);
-        if reply.is_none() {
-            note(&format!("warning: the counts of queue {} cannot be read", listed.queue));
-        }
-        let half = reply.as_ref().and_then(|reply| reply.counters).map(|counters| counters.half);
-        with_counts(Record::default().with("queue", listed.queue), reply.as_ref())
-            .with("half", half)
-            .with("paused", reply.map(|reply| reply.is_paused("")))
-            .with("shard", listed.shard)
-    });
+    let records = stream::iter(queues).map(|listed| listed_record(client, listed));
     output.list(&records.buffered(CONCURRENT_READS).collect::<Vec<_>>().await);
     Ok(())
+}
+
+async fn listed_record(client: &Client, listed: QueueName) -> Record {
+    let queue = listed.queue;
+    let reply = match timeout(COUNTS_TIMEOUT, client.get_queue(&queue)).await {
+        Ok(Ok(reply)) => Some(reply),
+        Ok(Err(error)) => {
+            note(&format!("warning: the counts of queue {queue} cannot be read: {error}"));
+            None
+        }
+        Err(_) => {
+            note(&format!("warning: the counts of queue {queue} cannot be read"));
+            None
+        }
+    };
+
+    let half = reply.as_ref().and_then(|reply| reply.counters).map(|counters| counters.half);
+    with_counts(Record::default().with("queue", queue), reply.as_ref())
+        .with("half", half)
+        .with("paused", reply.map(|reply| reply.is_paused("")))
+        .with("shard", listed.shard)
 }
 
 /// Acknowledges receipts and reports each refusal. Returns how many were accepted.
@@ -360,6 +374,7 @@ fn queue_record(queue: &GetQueueReply) -> Record {
         .with("queue", queue.queue.as_str())
         .with("shard", queue.shard)
         .with_time("created_ms", queue.created_ms);
+
     let mut record = with_counts(record, Some(queue));
     for (name, value) in [
         ("arriving", counters.arriving),
@@ -380,6 +395,7 @@ fn queue_record(queue: &GetQueueReply) -> Record {
     ] {
         record = record.with(name, value);
     }
+
     record = record.with("dead_letter_blocked", queue.dead_letter_blocked.as_str());
     with_settings(record, &queue.attributes.clone().unwrap_or_default(), &queue.overrides)
 }

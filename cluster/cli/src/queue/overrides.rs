@@ -1,5 +1,5 @@
 //! `tercet queue override`, `pause` and `resume`: what an operator does to a queue during an incident. A
-//! deployment that declares the queue's attributes again leaves it alone.
+//! deployment that declares the queue's attributes again does not undo it.
 
 use serde_json::Value;
 use tercet_client::{Client, Override, QueueAttributes};
@@ -9,7 +9,7 @@ use super::attributes::{SingleValueOptions, with_attributes};
 use crate::error::Error;
 use crate::losses;
 use crate::output::{Confirmation, Output, Record, note, out, printable};
-use crate::units::{self, format_time_ms};
+use crate::units::{self, UnitError, format_time_ms};
 
 /// Arguments of `tercet queue override`.
 #[derive(Debug, clap::Args)]
@@ -48,40 +48,51 @@ pub(crate) struct DurationOption {
     duration_s: Option<u32>,
 }
 
-fn parse_duration_s(text: &str) -> Result<u32, String> {
-    Some(units::seconds(text)?).filter(|it| *it > 0).ok_or_else(|| "give at least 1s".to_owned())
+fn parse_duration_s(text: &str) -> Result<u32, UnitError> {
+    match units::seconds(text).map_err(UnitError::duration)? {
+        0 => Err(UnitError::OutOfRange("at least 1s")),
+        seconds => Ok(seconds),
+    }
 }
 
+/// Sets and removes overrides, and prints those that the queue has then.
 pub(super) async fn change(
     client: &Client,
     output: Output,
     options: OverrideOptions,
 ) -> Result<(), Error> {
     let Subject { queue, tenant } = options.subject;
-    let of_subject = |name: &str, value: String| Override {
+    // An empty value removes an override.
+    let template = Override {
         tenant: tenant.clone().unwrap_or_default(),
-        name: name.to_owned(),
-        value,
         duration_s: options.duration.duration_s.unwrap_or(0),
-        until_ms: 0,
+        ..Override::default()
     };
-    let given = overridable_attributes().filter_map(|attribute| {
-        Some(of_subject(attribute.name, attribute.get(options.values.given())?.to_string()))
-    });
-    let mut changes: Vec<Override> = given.collect();
+
+    let mut changes = Vec::new();
+    for attribute in overridable_attributes() {
+        if let Some(value) = attribute.get(options.values.given()) {
+            changes.push(Override {
+                name: attribute.name.to_owned(),
+                value: value.to_string(),
+                ..template.clone()
+            });
+        }
+    }
     if changes.is_empty() && options.duration.duration_s.is_some() {
         return Err(Error::InvalidArgument("--for needs a value, such as --max-rate 1/s".into()));
     }
-    changes.extend(options.remove.iter().map(|name| of_subject(name, String::new())));
-    let read = async || client.get_queue(&queue).await.map_err(Error::queue(&queue));
+
+    changes.extend(options.remove.into_iter().map(|name| Override { name, ..template.clone() }));
     if options.clear {
-        let mut present = read().await?.overrides;
+        let mut present = read_overrides(client, &queue).await?;
         present.retain(|it| tenant.as_ref().is_none_or(|tenant| *tenant == it.tenant));
         if !present.is_empty() {
             note(&format!("removing {}", describe(&present)));
         }
         changes.extend(present.into_iter().map(|it| Override { value: String::new(), ..it }));
     }
+
     if !changes.is_empty() {
         let losses =
             losses::of_queue_change(client, &queue, QueueAttributes::default(), changes.clone())
@@ -89,7 +100,8 @@ pub(super) async fn change(
         losses::confirm(options.confirmation, &losses)?;
         client.change_overrides(&queue, changes).await.map_err(Error::queue(&queue))?;
     }
-    let records: Vec<Record> = read().await?.overrides.iter().map(record).collect();
+
+    let records: Vec<Record> = read_overrides(client, &queue).await?.iter().map(record).collect();
     if records.is_empty() && output != Output::Json {
         out(&format!("queue {queue} has no overrides"));
     } else {
@@ -98,6 +110,11 @@ pub(super) async fn change(
     Ok(())
 }
 
+async fn read_overrides(client: &Client, queue: &str) -> Result<Vec<Override>, Error> {
+    Ok(client.get_queue(queue).await.map_err(Error::queue(queue))?.overrides)
+}
+
+/// Pauses or resumes a queue or a tenant, and says what is still paused afterwards.
 pub(super) async fn set_paused(
     client: &Client,
     output: Output,
@@ -110,6 +127,7 @@ pub(super) async fn set_paused(
     let outlasts_attribute = !is_paused && !change.value.is_empty();
     let change = Override { duration_s: duration_s.unwrap_or(0), ..change };
     client.change_overrides(&queue, vec![change]).await.map_err(Error::queue(&queue))?;
+
     let of_tenant = tenant.as_ref().map(|it| format!("tenant {it} of ")).unwrap_or_default();
     let duration = duration_s.map(|it| units::format_duration_ms(u64::from(it) * 1_000));
     let end = duration.map(|duration| format!(" for {duration}")).unwrap_or_default();
@@ -119,6 +137,7 @@ pub(super) async fn set_paused(
         &format!("{of_tenant}queue {queue} {state}{end}"),
         &record.with("paused", is_paused),
     );
+
     if outlasts_attribute {
         note(&format!(
             "its settings declare a pause, so this is an override; see: tercet queue override {queue}"
@@ -147,8 +166,12 @@ fn record(Override { tenant, name, value, until_ms, .. }: &Override) -> Record {
 fn describe(overrides: &[Override]) -> String {
     let texts = overrides.iter().map(|Override { tenant, name, value, until_ms, .. }| {
         let subject = if tenant.is_empty() { String::new() } else { format!("{tenant}: ") };
-        let end = (*until_ms > 0).then(|| format!(" until {}", format_time_ms(*until_ms)));
-        format!("{subject}{name}={value}{}", end.unwrap_or_default())
+        let end = if *until_ms > 0 {
+            format!(" until {}", format_time_ms(*until_ms))
+        } else {
+            String::new()
+        };
+        format!("{subject}{name}={value}{end}")
     });
     printable(&texts.collect::<Vec<_>>().join(", "))
 }
@@ -171,10 +194,12 @@ pub(super) fn with_settings(
     for change in overrides.iter().filter(|it| it.tenant.is_empty()) {
         if let Some(attribute) = Attribute::named(&change.name)
             && attribute.set(&mut in_effect, &change.value).is_ok()
+            && let Some(value) = attribute.get(declared)
         {
-            overridden.extend(attribute.get(declared).map(|value| (attribute.json_name, value)));
+            overridden.push((attribute.json_name, value));
         }
     }
+    // An override can only lengthen the retention.
     in_effect.retention_s = in_effect.retention_s.max(declared.retention_s);
 
     let mut record = with_attributes(record, &in_effect);
@@ -186,7 +211,7 @@ pub(super) fn with_settings(
 
 /// Reminds of the overrides of a queue, if it has any and they can be read.
 pub(crate) async fn note_overrides(client: &Client, queue: &str) {
-    let overrides = client.get_queue(queue).await.map(|it| it.overrides).unwrap_or_default();
+    let overrides = read_overrides(client, queue).await.unwrap_or_default();
     if !overrides.is_empty() {
         note(&format!("queue {queue} keeps an operator's overrides: {}", describe(&overrides)));
     }

@@ -12,6 +12,7 @@ use crate::error::Error;
 use crate::limits::LIST_PAGE_SIZE;
 use crate::output::{Output, Record, note};
 use crate::target::all_pages;
+use crate::topic::all_topics;
 use crate::units::format_bytes;
 
 struct Backlog {
@@ -41,8 +42,8 @@ pub(super) async fn list(client: &Client, output: Output, search: &str) -> Resul
 async fn measure_all(client: &Client, search: &str) -> Result<Vec<Backlog>, tercet_client::Error> {
     let mut backlogs = Vec::new();
     for listed in all_queues(client, search).await? {
-        if let Some(reply) = skip_refusal(&listed.queue, client.measure_queue(&listed.queue).await)?
-        {
+        let measured = client.measure_queue(&listed.queue).await;
+        if let Some(reply) = skip_refusal(&listed.queue, measured)? {
             backlogs.push(Backlog {
                 name: listed.queue,
                 shard: listed.shard,
@@ -52,13 +53,7 @@ async fn measure_all(client: &Client, search: &str) -> Result<Vec<Backlog>, terc
         }
     }
 
-    let topics = all_pages(|after| async move {
-        client
-            .list_topics(search, &after, LIST_PAGE_SIZE)
-            .await
-            .map(|page| (page.topics, page.next))
-    });
-    for topic in topics.await? {
+    for topic in all_topics(client, search).await? {
         let measured = measure_subscriptions(client, &topic).await;
         backlogs.extend(skip_refusal(&topic.topic, measured)?.unwrap_or_default());
     }
@@ -73,6 +68,7 @@ async fn measure_subscriptions(
     if topic.waiting == 0 {
         return Ok(Vec::new());
     }
+
     let subscriptions = all_pages(|after| async move {
         let page = client.list_subscriptions(&topic.topic, "", (&after, LIST_PAGE_SIZE)).await;
         page.map(|page| (page.subscriptions, page.next))

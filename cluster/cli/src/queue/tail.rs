@@ -41,6 +41,7 @@ pub(super) async fn run(
 ) -> Result<(), Error> {
     let queue = options.queue.as_str();
     let tail = Tail { client, queue, output, is_first: Cell::new(true) };
+
     let result = if options.follow {
         // This comes before the first search, so that no message passes between the two.
         let cursor = client.tail(queue, Bytes::new()).await.map_err(Error::queue(queue))?.next;
@@ -55,6 +56,7 @@ pub(super) async fn run(
         note("messages that consumers have deleted are not shown; watch new ones with --follow");
         tail.print_waiting(options).await
     };
+
     match result {
         // The reader has ended, as `head` does.
         Err(Error::Io { source, .. }) if source.kind() == ErrorKind::BrokenPipe => Ok(()),
@@ -78,6 +80,7 @@ impl Tail<'_> {
         // Ids of the printed messages that the next search finds again, with the time of their arrival.
         let mut printed: BTreeMap<u64, u64> = BTreeMap::new();
         let mut states = &[StateOption::Visible, StateOption::InFlight][..];
+
         loop {
             let filter = MessageFilter { arrived_from_ms: since, ..MessageFilter::default() };
             let mut new_messages = BTreeMap::new();
@@ -90,10 +93,12 @@ impl Tail<'_> {
                         .insert((peeked.arrived_ms, message.id), self.record(state, &message));
                 }
             }
+
             self.print(&new_messages.into_values().collect::<Vec<_>>())?;
             if !options.follow {
                 return Ok(());
             }
+
             // Later messages in flight are among the deliveries.
             states = &[StateOption::Visible];
             since = printed.values().copied().max().unwrap_or(since).max(since);
@@ -110,8 +115,10 @@ impl Tail<'_> {
             if let Some(warning) = gap_warning(&reply) {
                 note(&warning);
             }
+
             let records = reply.messages.iter().map(|message| self.record("received", message));
             self.print(&records.collect::<Vec<_>>())?;
+
             if reply.messages.len() < MAX_MESSAGES_PER_CALL {
                 sleep(DELIVERIES_INTERVAL).await;
             }
@@ -139,10 +146,17 @@ impl Tail<'_> {
 /// What was missed before the messages of a reply.
 fn gap_warning(reply: &TailReply) -> Option<String> {
     if reply.interrupted {
-        return Some("warning: deliveries may have been missed here, because the leader has changed or this command was held up".to_owned());
+        let warning = "warning: deliveries may have been missed here, because the leader has changed or \
+                       this command was held up";
+        return Some(warning.to_owned());
     }
-    let missed = reply.missed;
-    (missed > 0).then(|| format!("warning: {missed} deliveries were missed here, because they came faster than they were printed"))
+    if reply.missed > 0 {
+        let missed = reply.missed;
+        return Some(format!(
+            "warning: {missed} deliveries were missed here, because they came faster than they were printed"
+        ));
+    }
+    None
 }
 
 #[cfg(test)]

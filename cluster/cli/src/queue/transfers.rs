@@ -93,6 +93,7 @@ pub(super) async fn redrive(
                 dry_run,
                 ..StartRedriveRequest::default()
             };
+
             if dry_run {
                 run_to_end(client, request).await?;
             } else {
@@ -109,6 +110,7 @@ pub(super) async fn redrive(
             queue
         }
     };
+
     let progress = client.get_redrive(&queue).await.map_err(Error::queue(&queue))?;
     output.details(&redrive_record(&progress));
     Ok(())
@@ -124,6 +126,7 @@ pub(crate) async fn run_to_end(
     let id = uuid(rand::random());
     let started = client.start_redrive(StartRedriveRequest { id: id.clone(), ..request }).await;
     started.map_err(Error::queue(&queue))?;
+
     let mut line = Progress::default();
     loop {
         let mut newest = client.get_redrive(&queue).await.map_err(Error::queue(&queue))?;
@@ -133,6 +136,7 @@ pub(crate) async fn run_to_end(
                 "queue {queue} no longer knows this redrive; repeat the command"
             )));
         };
+
         if job.ended {
             return Ok(job);
         }
@@ -142,13 +146,15 @@ pub(crate) async fn run_to_end(
 }
 
 fn describe_progress(queue: &str, job: &GetRedriveReply) -> String {
-    let (count, verb) = match job {
-        GetRedriveReply { dry_run: true, .. } => (job.matched, "match"),
-        GetRedriveReply { delete: true, .. } => (job.moved, "deleted"),
-        _ => (job.moved, "moved"),
+    let count = if job.dry_run { job.matched } else { job.moved };
+    let verb = match job {
+        GetRedriveReply { dry_run: true, .. } => "match",
+        GetRedriveReply { delete: true, .. } => "deleted",
+        _ => "moved",
     };
     let total = job.visible_at_start.max(job.scanned);
     let text = format!("{count} messages {verb} so far, {} of {total} scanned", job.scanned);
+
     match job.blocked.as_str() {
         "" => text,
         reason => {
@@ -157,8 +163,8 @@ fn describe_progress(queue: &str, job: &GetRedriveReply) -> String {
     }
 }
 
-/// People often name the queue whose messages have failed, and not its dead-letter queue. Only the scan
-/// can tell: dead letters may also come from a subscription, or from a policy that was removed since.
+/// People often name the queue whose messages have failed, and not its dead-letter queue. The settings do not show
+/// that mistake, only the scan does: dead letters may also come from a subscription, or from a former policy.
 async fn warn_if_nothing_matches(client: &Client, queue: &str) -> Result<(), Error> {
     let until = Instant::now() + FIRST_MATCH_WAIT;
     loop {
@@ -171,6 +177,7 @@ async fn warn_if_nothing_matches(client: &Client, queue: &str) -> Result<(), Err
         }
         tokio::time::sleep(FIRST_MATCH_POLL_INTERVAL).await;
     }
+
     let attributes = client.get_queue(queue).await.map_err(Error::queue(queue))?.attributes;
     let policy = attributes.and_then(|attributes| attributes.dead_letter);
     let hint = match policy.map(|policy| policy.queue).filter(|dead| !dead.is_empty()) {
@@ -251,6 +258,7 @@ pub(super) async fn migrate_queue(
             (queue, false)
         }
     };
+
     loop {
         let progress = client.get_migration(&queue).await.map_err(Error::queue(&queue))?;
         let is_running = matches!(

@@ -13,6 +13,9 @@ use serde_json::{Value, json};
 use tercet_client::{Message, MessageAttribute};
 use tercet_proto::sqs::{Source, arn, is_binary, system_attributes};
 
+use super::error::HandlerError;
+
+/// The JSON event for a batch of messages.
 pub(super) fn encode(source: Source<'_>, messages: &[Message]) -> Bytes {
     let records: Vec<Value> = messages.iter().map(|message| record(source, message)).collect();
     json!({"Records": records}).to_string().into()
@@ -50,29 +53,29 @@ fn attribute_value(MessageAttribute { data_type, value, .. }: &MessageAttribute)
 pub(super) fn reported_failures(
     messages: &[Message],
     response: &[u8],
-) -> Result<BTreeSet<usize>, String> {
+) -> Result<BTreeSet<usize>, HandlerError> {
     let response: Value = match serde_json::from_slice(response) {
         Ok(response) => response,
         // Plain text, such as "OK", is a success. Anything else may have been meant to name failures.
         Err(_) if str::from_utf8(response).is_ok_and(|text| !text.contains('{')) => Value::Null,
-        Err(error) => return Err(format!("its response is no valid JSON: {error}")),
+        Err(error) => return Err(HandlerError::ResponseNotJson(error)),
     };
     let items = match &response["batchItemFailures"] {
         Value::Null => return Ok(BTreeSet::new()),
-        items => items.as_array().ok_or("batchItemFailures is no list")?,
+        items => items.as_array().ok_or(HandlerError::FailuresNotList)?,
     };
+
     let ids = messages.iter().map(|message| message.message_id.as_str());
     let indexes: BTreeMap<&str, usize> = ids.zip(0..).collect();
-    let index_of = |item: &Value| {
+    let failures = items.iter().map(|item| {
         let index = item["itemIdentifier"].as_str().and_then(|id| indexes.get(id));
-        index.copied().ok_or_else(|| {
-            "an itemIdentifier in batchItemFailures is no messageId of the event".to_owned()
-        })
-    };
-    items.iter().map(index_of).collect()
+        index.copied().ok_or(HandlerError::UnknownItem)
+    });
+    failures.collect()
 }
 
-/// The receipts of the messages to delete. One that follows a failed message of its group returns too.
+/// The receipts of the messages to delete. One that follows a failed message of its group is not deleted, so
+/// that the group stays in order.
 pub(super) fn succeeded<'a>(messages: &'a [Message], failures: &BTreeSet<usize>) -> Vec<&'a str> {
     let mut failed_groups = BTreeSet::new();
     let mut receipts = Vec::new();

@@ -9,6 +9,7 @@
 //! It is an ordinary consumer: limits, backoff and dead letters come from the queue.
 
 mod endpoint;
+mod error;
 mod event;
 mod handler;
 mod own_user;
@@ -35,7 +36,7 @@ use crate::http_client::{HttpTarget, parse_header, parse_url};
 use crate::interrupt::interruption;
 use crate::output::note;
 use crate::target::CommonOptions;
-use crate::units;
+use crate::units::{self, UnitError};
 
 /// A signal to a process group also reaches wrappers such as npx, which pass it on. So signals within
 /// this time of the first count as that one.
@@ -77,15 +78,20 @@ pub(crate) struct RunOptions {
     command: Vec<OsString>,
 }
 
-fn parse_window(text: &str) -> Result<Duration, String> {
-    let window = units::duration(text)?;
-    (window <= Duration::from_mins(5)).then_some(window).ok_or_else(|| "give at most 5m".into())
+fn parse_window(text: &str) -> Result<Duration, UnitError> {
+    let window = units::duration(text).map_err(UnitError::duration)?;
+    if window > Duration::from_mins(5) {
+        return Err(UnitError::OutOfRange("at most 5m"));
+    }
+    Ok(window)
 }
 
-fn parse_timeout(text: &str) -> Result<Duration, String> {
-    let timeout = units::duration(text)?;
-    let is_valid = !timeout.is_zero() && timeout <= Duration::from_hours(11);
-    is_valid.then_some(timeout).ok_or_else(|| "give more than 0s, and at most 11h".into())
+fn parse_timeout(text: &str) -> Result<Duration, UnitError> {
+    let timeout = units::duration(text).map_err(UnitError::duration)?;
+    if timeout.is_zero() || timeout > Duration::from_hours(11) {
+        return Err(UnitError::OutOfRange("more than 0s, and at most 11h"));
+    }
+    Ok(timeout)
 }
 
 /// Runs until SIGINT or SIGTERM, and then finishes the events that have begun. A second signal ends it
@@ -93,7 +99,8 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
 pub(crate) async fn run(options: &CommonOptions, run: RunOptions) -> Result<bool, Error> {
     let RunOptions { queue, batch_size, batch_window, concurrency, timeout, .. } = run;
     let target = run.url.map(|url| HttpTarget::new(url, run.headers, &run.url_ca));
-    let target = target.transpose().map_err(Error::InvalidArgument)?;
+    let target = target.transpose().map_err(|error| Error::InvalidArgument(error.to_string()))?;
+
     let client = endpoint::connect(&options.cluster).await?;
     let current = read_visibility_timeout(&client, &queue).await.map_err(Error::queue(&queue))?;
     let (updates, visibility_timeout) = watch::channel(current);
@@ -111,6 +118,7 @@ pub(crate) async fn run(options: &CommonOptions, run: RunOptions) -> Result<bool
         timeout,
         visibility_timeout,
     });
+
     let (stop, stopping) = watch::channel(false);
     let mut workers = JoinSet::new();
     for _ in 0..concurrency {
@@ -120,6 +128,7 @@ pub(crate) async fn run(options: &CommonOptions, run: RunOptions) -> Result<bool
         };
         workers.spawn(Worker::new(Arc::clone(&mapping), handler, stopping.clone()).run());
     }
+
     note(&format!("handling the messages of queue {}; press Ctrl-C to stop", mapping.queue));
     supervise(workers, &stop).await
 }
@@ -154,6 +163,7 @@ async fn supervise(
     let mut result = Ok(true);
     let mut first_signal_at: Option<Instant> = None;
     let mut signal = Box::pin(interruption());
+
     loop {
         tokio::select! {
             ended = workers.join_next() => {

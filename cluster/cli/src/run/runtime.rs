@@ -28,6 +28,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::error::HandlerError;
 use super::own_user::OwnUserListener;
 use crate::limits::{HANDLER_START_TIMEOUT, HANDLER_STOP_TIMEOUT, MAX_HANDLER_RESPONSE_BYTES};
 use crate::output::printable;
@@ -46,7 +47,8 @@ enum Call {
     /// The process waits for an event.
     Next(oneshot::Sender<Response>),
     /// It has handled the event with this request id.
-    Outcome(String, Result<Bytes, String>),
+    Outcome(String, Result<Bytes, HandlerError>),
+    /// It cannot load its handler, for this reason.
     InitError(String),
 }
 
@@ -62,14 +64,16 @@ pub(super) struct Runtime {
 }
 
 impl Runtime {
-    pub(super) async fn start(function: &Function) -> Result<Self, String> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
-        let listener = listener.map_err(|error| format!("cannot listen on loopback: {error}"))?;
-        let address = listener.local_addr().map_err(|error| error.to_string())?;
+    /// Serves the Runtime API on a new port, and starts the process.
+    pub(super) async fn start(function: &Function) -> Result<Self, HandlerError> {
+        let listener =
+            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(HandlerError::Listen)?;
+        let address = listener.local_addr().map_err(HandlerError::Listen)?;
         let (sender, calls) = mpsc::channel(1);
         let mut server = JoinSet::new();
         server.spawn(axum::serve(OwnUserListener(listener), routes(sender)).into_future());
-        let (program, arguments) = function.command.split_first().ok_or("there is no command")?;
+
+        let (program, arguments) = function.command.split_first().ok_or(HandlerError::NoCommand)?;
         let child = Command::new(program)
             .args(arguments)
             .envs(default_variables(function).filter(|(name, _)| std::env::var_os(name).is_none()))
@@ -78,7 +82,8 @@ impl Runtime {
             // Ctrl-C must not reach it, because it has to finish its event.
             .process_group(0)
             .spawn()
-            .map_err(|error| format!("cannot start {}: {error}", program.display()))?;
+            .map_err(|source| HandlerError::Spawn { program: program.clone(), source })?;
+
         Ok(Self {
             group: child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)),
             child,
@@ -90,7 +95,7 @@ impl Runtime {
     }
 
     /// Waits until the process asks for an event. After an error it is of no further use.
-    pub(super) async fn wait_until_idle(&mut self) -> Result<(), String> {
+    pub(super) async fn wait_until_idle(&mut self) -> Result<(), HandlerError> {
         let asks = async {
             while self.waiting.as_ref().is_none_or(oneshot::Sender::is_closed) {
                 if let Call::Next(waiting) = self.next_call().await? {
@@ -99,13 +104,16 @@ impl Runtime {
             }
             Ok(())
         };
-        timeout(HANDLER_START_TIMEOUT, asks).await.unwrap_or_else(|_| {
-            Err("it has not asked for an event within a minute; is it a Lambda runtime?".to_owned())
-        })
+
+        timeout(HANDLER_START_TIMEOUT, asks).await.unwrap_or(Err(HandlerError::NeverAsked))
     }
 
     /// Gives the idle process an event, and waits for its response.
-    pub(super) async fn invoke(&mut self, event: Bytes, limit: Duration) -> Result<Bytes, String> {
+    pub(super) async fn invoke(
+        &mut self,
+        event: Bytes,
+        limit: Duration,
+    ) -> Result<Bytes, HandlerError> {
         let id = uuid(rand::random());
         let deadline = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() + limit;
         let headers = [
@@ -115,16 +123,18 @@ impl Runtime {
             ("lambda-runtime-invoked-function-arn", self.function_arn.clone()),
             ("lambda-runtime-trace-id", new_trace_header()),
         ];
-        let waiting = self.waiting.take().ok_or("it has not asked for an event")?;
-        waiting
-            .send((headers, event).into_response())
-            .map_err(|_| "it has closed its connection")?;
+
+        let waiting = self.waiting.take().ok_or(HandlerError::NotIdle)?;
+        if waiting.send((headers, event).into_response()).is_err() {
+            return Err(HandlerError::Disconnected);
+        }
+
         loop {
             match self.next_call().await? {
                 Call::Outcome(of, result) if of == id => return result,
                 Call::Next(waiting) => {
                     self.waiting = Some(waiting);
-                    return Err("it has asked for the next event without a response".to_owned());
+                    return Err(HandlerError::ResponseSkipped);
                 }
                 Call::Outcome(..) | Call::InitError(_) => {}
             }
@@ -132,16 +142,16 @@ impl Runtime {
     }
 
     /// Errors: the process has ended, or cannot load its handler.
-    async fn next_call(&mut self) -> Result<Call, String> {
+    async fn next_call(&mut self) -> Result<Call, HandlerError> {
         tokio::select! {
             biased;
             Some(call) = self.calls.recv() => match call {
-                Call::InitError(reason) => Err(format!("it cannot be loaded: {reason}")),
+                Call::InitError(reason) => Err(HandlerError::InitFailed(reason)),
                 call => Ok(call),
             },
             status = self.child.wait() => Err(match status {
-                Ok(status) => format!("its process has ended with {status}"),
-                Err(error) => format!("its process is lost: {error}"),
+                Ok(status) => HandlerError::Exited(status),
+                Err(error) => HandlerError::Lost(error),
             }),
         }
     }
@@ -153,8 +163,10 @@ impl Runtime {
     }
 
     fn signal(&self, signal: Signal) {
-        // It fails if all processes of the group have ended.
-        let _ = self.group.map(|group| kill_process_group(group, signal));
+        if let Some(group) = self.group {
+            // It fails if all processes of the group have ended.
+            let _ = kill_process_group(group, signal);
+        }
     }
 }
 
@@ -214,7 +226,7 @@ async fn invocation_response(calls: Calls, Path(id): Path<String>, body: Bytes) 
 }
 
 async fn invocation_error(calls: Calls, Path(id): Path<String>, body: Bytes) -> Response {
-    accept(calls, Call::Outcome(id, Err(describe_error(&body)))).await
+    accept(calls, Call::Outcome(id, Err(HandlerError::Raised(describe_error(&body))))).await
 }
 
 async fn init_error(calls: Calls, body: Bytes) -> Response {

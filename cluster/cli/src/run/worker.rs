@@ -1,6 +1,7 @@
 //! The loop that collects a batch, gives it to a handler, and deletes what has succeeded.
 //!
-//! As Lambda does, it leaves the other messages alone. So a wait that the handler has set holds.
+//! Like Lambda, it does not touch the failed messages. So a visibility timeout that the handler has set stays in
+//! effect.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ pub(super) struct Mapping {
     pub(super) batch_size: usize,
     pub(super) batch_window: Duration,
     pub(super) timeout: Duration,
-    /// That of the queue.
+    /// The visibility timeout of the queue, as it was last read.
     pub(super) visibility_timeout: watch::Receiver<Duration>,
 }
 
@@ -81,6 +82,7 @@ impl Worker {
                 continue;
             }
             may_start_later = true;
+
             match self.collect().await {
                 Ok(batch) => self.handle(&batch).await,
                 Err(error) if is_permanent(&error) => {
@@ -108,10 +110,12 @@ impl Worker {
         let end = Instant::now() + self.mapping.batch_window;
         while !batch.is_empty() && self.has_room(&batch) && !*self.stopping.borrow() {
             let wait = end.saturating_duration_since(Instant::now());
+            // The leases of the first messages already run, so the batch must not wait much beyond its window.
             if (wait.is_zero() && !may_have_more) || end.elapsed() > LEASE_MARGIN / 2 {
                 break;
             }
-            // The next batch meets an error again.
+
+            // If the error lasts, the first receive of the next batch reports it.
             let Ok(messages) = self.receive(&batch, wait.min(POLL_WAIT), lease).await else {
                 break;
             };
@@ -155,10 +159,12 @@ impl Worker {
         if messages.is_empty() {
             return;
         }
+
         let Mapping { queue, region, timeout, .. } = &*self.mapping;
         let source = Source { queue, region };
         let response = self.handler.invoke(event::encode(source, messages), *timeout).await;
         let failures = response.and_then(|it| event::reported_failures(messages, &it));
+
         let count = messages.len();
         let failures: BTreeSet<usize> = match failures {
             Ok(failures) if failures.is_empty() => failures,

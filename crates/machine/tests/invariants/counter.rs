@@ -98,9 +98,9 @@ impl Machine for Counter {
         _: ShardId,
         record: u64,
         rows: &mut Rows,
-    ) -> Result<(), String> {
+    ) -> Result<(), tercet_machine::RecordRejection> {
         if record == 13 {
-            return Err("record 13 is rejected".to_owned());
+            return Err("record 13 is rejected".into());
         }
         let sum = read_number(rows.get(RECEIVED)) + record;
         rows.put(Bytes::from_static(RECEIVED), number(sum));

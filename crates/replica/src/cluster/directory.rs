@@ -29,15 +29,19 @@ use crate::shard::{
 const TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// The name of a zone is too long, or has a character that is not allowed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected at most {MAX_ZONE_BYTES} letters, digits, '-', '_' and '.'")]
+pub struct InvalidZone;
+
 /// Checks the name of a zone on a command line. The empty text is no zone.
-pub fn parse_zone(text: &str) -> Result<String, String> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    match text.len() <= MAX_ZONE_BYTES && text.bytes().all(is_allowed) {
-        true => Ok(text.to_owned()),
-        false => {
-            Err(format!("expected at most {MAX_ZONE_BYTES} letters, digits, '-', '_' and '.'"))
-        }
+pub fn parse_zone(text: &str) -> Result<String, InvalidZone> {
+    let has_allowed_bytes =
+        text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    if text.len() > MAX_ZONE_BYTES || !has_allowed_bytes {
+        return Err(InvalidZone);
     }
+    Ok(text.to_owned())
 }
 
 /// The first `count` units of a cluster with these nodes.
@@ -55,6 +59,7 @@ impl RaftNode {
     ) -> Result<RaftGroup<D>, StartError> {
         check_no_restore_pending(&self.config.data_dir)?;
         delete_leftovers(&self.config.data_dir)?;
+
         let directory: RaftGroup<D> = self.add_shard(ShardId::DIRECTORY).await?;
         let config = self.config.clone();
         let keeper = Keeper { directory: directory.clone(), config, initial_units, replicas };
@@ -87,27 +92,30 @@ impl RaftNode {
     }
 
     /// Adds a unit that begins with the shard `first`. The first of `members` is its preferred
-    /// leader. Any node can do this, and a repeated call changes nothing.
+    /// leader. Any node can do this, and a repeated call changes nothing. Fails with `Invalid` if the request
+    /// is refused, and with `Unknown` if the directory cannot be reached.
     pub async fn add_shards(&self, first: ShardId, members: &[u64]) -> Result<(), MemberError> {
-        let unknown = |error: ShardError| MemberError::Unknown(error.to_string());
-        let directory = self.shards.find(ShardId::DIRECTORY).map_err(unknown)?;
+        let directory = self.shards.find(ShardId::DIRECTORY).map_err(unknown_outcome)?;
+
         // After this read the local directory has every node that was added before the call.
-        directory.current_topology(TIMEOUT).await.map_err(|error| unknown(error.into()))?;
+        directory.current_topology(TIMEOUT).await.map_err(unknown_outcome)?;
         check_members(members, &self.shards.nodes())?;
-        // A new shard would not be held.
-        if directory.status().recovery.is_held {
+        // A new shard would not be suspended like the restored ones.
+        if directory.status().recovery.is_restored {
             return Err(MemberError::Invalid(
                 "the cluster is held after a restore; first run: tercet cluster release".to_owned(),
             ));
         }
-        let (shards_per_unit, unit) =
-            (self.config.shards_per_unit, Unit { first_members: members.to_vec() });
+
+        let shards_per_unit = self.config.shards_per_unit;
+        let unit = Unit { first_members: members.to_vec() };
         let add = SystemCommand::AddUnits { first, shards_per_unit, units: vec![unit.clone()] };
         let add = Command::System(add);
         let added = self.shards.propose(ShardId::DIRECTORY, RequestId::NONE, add, TIMEOUT).await;
-        added.and_then(decode_reply::<bool>).map_err(|error| unknown(error.into()))?;
-        let topology = directory.current_topology(TIMEOUT).await;
-        let topology = topology.map_err(|error| unknown(error.into()))?;
+        added.and_then(decode_reply::<bool>).map_err(unknown_outcome)?;
+
+        // The topology shows the result, also if an earlier call has added the unit.
+        let topology = directory.current_topology(TIMEOUT).await.map_err(unknown_outcome)?;
         let next = topology.shard_count() + 1;
         match topology.unit_of(first) {
             Some((number, listed))
@@ -123,16 +131,26 @@ impl RaftNode {
     }
 }
 
+fn unknown_outcome(error: impl Into<ShardError>) -> MemberError {
+    MemberError::Unknown(error.into().to_string())
+}
+
 /// Checks the first members of a new unit against the `nodes` of the cluster.
 fn check_members(members: &[u64], nodes: &BTreeMap<u64, String>) -> Result<(), MemberError> {
-    let required = MIN_REPLICAS.min(nodes.len()).max(1);
     if let Some(node) = members.iter().find(|node| !nodes.contains_key(node)) {
-        Err(MemberError::Invalid(format!("node {node} is not in the cluster; add it first")))
-    } else if members.iter().collect::<BTreeSet<_>>().len() < members.len().max(required) {
-        Err(MemberError::Invalid(format!("a shard needs at least {required} different nodes")))
-    } else {
-        Ok(())
+        return Err(MemberError::Invalid(format!(
+            "node {node} is not in the cluster; add it first"
+        )));
     }
+
+    let required = MIN_REPLICAS.min(nodes.len()).max(1);
+    let distinct = members.iter().collect::<BTreeSet<_>>().len();
+    if distinct < members.len() || distinct < required {
+        return Err(MemberError::Invalid(format!(
+            "a shard needs at least {required} different nodes"
+        )));
+    }
+    Ok(())
 }
 
 /// The task that makes this node's changes to the topology.
@@ -158,6 +176,7 @@ impl<D: Machine> Keeper<D> {
             } else {
                 return;
             };
+
             if let Err(error) = changed {
                 tracing::debug!(%error, "cannot change the topology yet");
             }
@@ -167,16 +186,21 @@ impl<D: Machine> Keeper<D> {
 
     /// Each node records its own zone, and the leader forgets those of nodes that have left.
     fn zone_change(&self, topology: &Topology) -> Option<SystemCommand> {
-        let (node, zone) = (self.config.node, &self.config.zone);
+        let node = self.config.node;
+        let zone = &self.config.zone;
         let is_recorded = topology.zones.get(&node).map_or("", String::as_str) == zone;
         if is_recorded && (topology.zones.is_empty() || !self.directory.is_leader()) {
             return None;
         }
+
         let members: BTreeMap<u64, String> = self.directory.members().into_iter().collect();
         if !is_recorded {
-            let is_member = members.contains_key(&node) && !self.directory.is_non_member();
-            return is_member.then(|| SystemCommand::SetZone { node, zone: zone.clone() });
+            if !members.contains_key(&node) || self.directory.is_non_member() {
+                return None;
+            }
+            return Some(SystemCommand::SetZone { node, zone: zone.clone() });
         }
+
         let gone = topology.zones.keys().find(|node| !members.contains_key(node))?;
         Some(SystemCommand::SetZone { node: *gone, zone: String::new() })
     }
@@ -186,18 +210,21 @@ impl<D: Machine> Keeper<D> {
         if !self.directory.current_topology(TIMEOUT).await?.units.is_empty() {
             return Ok(false);
         }
+
         for (node, address) in self.config.members.clone() {
             self.directory.change_member(MemberChange::Add { node, address }).await?;
         }
+
         let mut nodes = vec![Candidate::empty(self.config.node, self.config.zone.clone())];
         for (node, hello) in hello_members(&self.directory).await {
             let hello = hello.ok_or(ShardError::Protocol("a node does not answer"))?;
             nodes.push(Candidate::empty(node, hello.zone));
         }
         nodes.sort_by_key(|candidate| candidate.node);
+
         let units = place_units(&mut nodes, self.initial_units, self.replicas);
-        let (first, shards_per_unit) = (ShardId(1), self.config.shards_per_unit);
-        self.propose(SystemCommand::AddUnits { first, shards_per_unit, units }).await
+        let shards_per_unit = self.config.shards_per_unit;
+        self.propose(SystemCommand::AddUnits { first: ShardId(1), shards_per_unit, units }).await
     }
 
     /// Returns whether the command has changed the topology.

@@ -27,8 +27,8 @@ use crate::shard::RaftGroup;
 /// The pause after a replica could not be opened or deleted.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// How long the files of a closed replica are kept for calls that still have its handle.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
-const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const HANDLE_DROP_TIMEOUT: Duration = Duration::from_secs(5);
+const HANDLE_DROP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// This node's replicas of the shards with one state machine.
 pub type Replicas<M> = watch::Receiver<BTreeMap<ShardId, RaftGroup<M>>>;
@@ -46,20 +46,25 @@ impl RaftNode {
             Err(error) => return Err(StartError::Raft(error.to_string())),
         };
         applied.mark_changed();
+
         let mut stored = self.stored_shards()?;
         stored.extend((1..=self.shard_count()).map(ShardId).filter(|id| self.is_due(*id)));
         stored.retain(|id| *id != ShardId::DIRECTORY && is_of_machine(*id));
-        let open = |id: &ShardId| {
-            let (node, id) = (Arc::clone(self), *id);
-            async move { node.add_shard::<M>(id).await }
-        };
+
         // Loading blocks its task, so each shard has its own.
-        let opened = stored.iter().map(open).collect::<JoinSet<_>>().join_all().await;
+        let mut opening = JoinSet::new();
+        for id in stored {
+            let node = Arc::clone(self);
+            opening.spawn(async move { node.add_shard::<M>(id).await });
+        }
+        let opened = opening.join_all().await;
         let opened = opened.into_iter().collect::<Result<Vec<_>, _>>()?;
+
         let (sender, replicas) =
             watch::channel(opened.iter().map(|shard| (shard.id(), shard.clone())).collect());
         let host = ReplicaHost { node: Arc::downgrade(self), replicas: sender };
-        let (missing, closed) = (self.router.missing_shards(), self.router.wait_closed());
+        let missing = self.router.missing_shards();
+        let closed = self.router.wait_closed();
         tercet_runtime::spawn(async move {
             tokio::select! {
                 _ = host.run(opened, is_of_machine, applied, missing) => {}
@@ -98,52 +103,74 @@ impl<M: Machine> ReplicaHost<M> {
         mut applied: watch::Receiver<u64>,
         mut missing: broadcast::Receiver<ShardId>,
     ) -> Option<()> {
-        let (host, mut tasks, mut hosted) = (Arc::new(self), JoinSet::new(), BTreeSet::new());
+        let host = Arc::new(self);
+        let mut tasks = JoinSet::new();
+        let mut hosted = BTreeSet::new();
         for shard in opened {
             hosted.insert(shard.id());
             tasks.spawn(Arc::clone(&host).host(shard.id(), Some(shard)));
         }
+
         let mut checked_count = 0;
         loop {
             let mut wanted = Vec::new();
             tokio::select! {
                 changed = applied.changed() => {
-                    let node = changed.ok().and_then(|()| host.node.upgrade())?;
+                    changed.ok()?;
+                    let node = host.node.upgrade()?;
                     let count = node.shard_count();
                     let new = (checked_count + 1..=count).map(ShardId);
                     wanted.extend(new.filter(|id| node.is_due(*id)));
                     checked_count = count;
                 }
                 id = missing.recv() => {
-                    wanted.extend(id.ok().filter(|id| (1..=checked_count).contains(&id.0)));
+                    if let Ok(id) = id && (1..=checked_count).contains(&id.0) {
+                        wanted.push(id);
+                    }
                 }
                 Some(ended) = tasks.join_next() => {
                     hosted.remove(&ended.ok()??);
                 }
             }
-            for id in wanted.into_iter().filter(|id| is_of_machine(*id) && hosted.insert(*id)) {
-                tasks.spawn(Arc::clone(&host).host(id, None));
+
+            for id in wanted {
+                if is_of_machine(id) && hosted.insert(id) {
+                    tasks.spawn(Arc::clone(&host).host(id, None));
+                }
             }
         }
     }
 
     /// The life of one replica. Returns its shard, or `None` if the node stops.
-    async fn host(
-        self: Arc<Self>,
-        id: ShardId,
-        mut opened: Option<RaftGroup<M>>,
-    ) -> Option<ShardId> {
-        let shard = loop {
-            if let Some(shard) = opened.take() {
-                break shard;
-            }
+    async fn host(self: Arc<Self>, id: ShardId, opened: Option<RaftGroup<M>>) -> Option<ShardId> {
+        let shard = match opened {
+            Some(shard) => shard,
+            None => self.open(id).await?,
+        };
+
+        self.replicas.send_modify(|replicas| {
+            replicas.insert(id, shard.clone());
+        });
+        shard.wait_removed().await;
+        self.replicas.send_modify(|replicas| {
+            replicas.remove(&id);
+        });
+
+        self.delete(shard).await?;
+        Some(id)
+    }
+
+    /// Opens a replica, and retries until that succeeds. Returns `None` if the node stops.
+    async fn open(&self, id: ShardId) -> Option<RaftGroup<M>> {
+        loop {
             let node = self.node.upgrade()?;
             let is_stopping = node.is_stopping.read().await;
             if *is_stopping {
                 return None;
             }
+
             match node.add_shard(id).await {
-                Ok(shard) => opened = Some(shard),
+                Ok(shard) => return Some(shard),
                 Err(error) => {
                     tracing::error!(shard = id.0, %error, "cannot open the replica");
                     drop(is_stopping);
@@ -151,10 +178,12 @@ impl<M: Machine> ReplicaHost<M> {
                     sleep(RETRY_PAUSE).await;
                 }
             }
-        };
-        self.replicas.send_modify(|replicas| drop(replicas.insert(id, shard.clone())));
-        shard.wait_removed().await;
-        self.replicas.send_modify(|replicas| drop(replicas.remove(&id)));
+        }
+    }
+
+    /// Closes a replica, and deletes its files. Returns `None` if the node stops or has failed.
+    async fn delete(&self, shard: RaftGroup<M>) -> Option<()> {
+        let id = shard.id();
         let node = self.node.upgrade()?;
         let cleared = {
             let is_stopping = node.is_stopping.read().await;
@@ -165,18 +194,22 @@ impl<M: Machine> ReplicaHost<M> {
             node.shards.open.write().remove(&id);
             shard.close_and_clear().await
         };
-        drop((node, shard));
+        drop(node);
+        drop(shard);
+
         // RocksDB cannot open a folder again while the old database exists.
-        let until = Instant::now() + RELEASE_TIMEOUT;
+        let until = Instant::now() + HANDLE_DROP_TIMEOUT;
         while cleared.as_ref().is_ok_and(|rows| rows.strong_count() > 0) && Instant::now() < until {
-            sleep(RELEASE_POLL_INTERVAL).await;
+            sleep(HANDLE_DROP_POLL_INTERVAL).await;
         }
+
         let node = self.node.upgrade()?;
         // The log of all shards refuses every write after one has failed.
         if let Err(error) = cleared {
             node.failed.send_replace(Some(format!("shard {}: {error}", id.0)));
             return None;
         }
+
         match run_in_place(|| delete_shard_dir(&node.config.data_dir, id)) {
             Ok(()) => {
                 tracing::info!(shard = id.0, "not a member of the shard; deleted the replica");
@@ -184,6 +217,6 @@ impl<M: Machine> ReplicaHost<M> {
             // The next start opens what is left, and deletes it.
             Err(error) => tracing::warn!(shard = id.0, %error, "cannot delete the replica"),
         }
-        Some(id)
+        Some(())
     }
 }

@@ -71,7 +71,10 @@ impl RemoteShard {
     /// The leader, if it is trusted and was looked up after `since`.
     fn trusted_leader(&self, since: Option<Instant>) -> Option<Leader> {
         let state = self.state.lock();
-        self.leader.borrow().clone().filter(|_| state.is_trusted && state.ended_at >= since)
+        if !state.is_trusted || state.ended_at < since {
+            return None;
+        }
+        self.leader.borrow().clone()
     }
 }
 
@@ -82,11 +85,15 @@ impl Shards {
     }
 
     fn remote(&self, id: ShardId) -> Arc<RemoteShard> {
-        let known = self.remote.read().get(&id).map(Arc::clone);
-        known.unwrap_or_else(|| match id.0 <= MAX_SHARDS {
-            true => Arc::clone(self.remote.write().entry(id).or_default()),
-            false => Arc::default(),
-        })
+        if let Some(known) = self.remote.read().get(&id) {
+            return Arc::clone(known);
+        }
+
+        // An id that cannot exist gets no entry, so that callers cannot fill the map.
+        if id.0 > MAX_SHARDS {
+            return Arc::default();
+        }
+        Arc::clone(self.remote.write().entry(id).or_default())
     }
 
     /// Whether this node reaches the leader of a shard in which it does not vote. The result is that
@@ -96,7 +103,8 @@ impl Shards {
         let mut state = remote.state.lock();
         let is_due = state.ended_at.is_none_or(|at| at.elapsed() >= READINESS_INTERVAL);
         if is_due && remote.turn.try_lock().is_ok() {
-            let (shards, remote) = (Arc::clone(self), Arc::clone(&remote));
+            let shards = Arc::clone(self);
+            let remote = Arc::clone(&remote);
             let had_failed = state.has_failed;
             tercet_runtime::spawn(async move {
                 shards.look_up(id, &remote).await;
@@ -104,6 +112,7 @@ impl Shards {
                 remote.state.lock().has_failed &= had_failed;
             });
         }
+
         let Some(leader) = remote.leader.borrow().clone() else { return false };
         if state.is_trusted && !state.is_failing && !self.transport.is_link_broken(&leader.address)
         {
@@ -123,10 +132,12 @@ impl Shards {
         if let Some(leader) = self.local_leader(id) {
             return leader;
         }
+
         let remote = self.remote(id);
         if let Some(leader) = remote.trusted_leader(since) {
             return Some(leader);
         }
+
         Box::pin(self.look_up(id, &remote)).await;
         remote.trusted_leader(None)
     }
@@ -139,12 +150,12 @@ impl Shards {
         if last.ended_at != ended_before {
             return;
         }
+
         if let Some(ended_at) = last.ended_at {
-            sleep_until(
-                ended_at + if last.has_failed { FAILED_LOOKUP_PAUSE } else { LOOKUP_PAUSE },
-            )
-            .await;
+            let pause = if last.has_failed { FAILED_LOOKUP_PAUSE } else { LOOKUP_PAUSE };
+            sleep_until(ended_at + pause).await;
         }
+
         let mut members = (*last.members).clone();
         if members.is_empty() {
             let topology = self.topology();
@@ -152,6 +163,7 @@ impl Shards {
             members = self.nodes();
             members.retain(|node, _| first.contains(node));
         }
+
         let mut found = self.ask(id, &members, last.term).await;
         if found.leader_address().is_none()
             && last.searched_at.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL)
@@ -161,18 +173,33 @@ impl Shards {
             others.retain(|node, _| !members.contains_key(node));
             found.merge(self.ask(id, &others, last.term).await);
         }
+
+        self.record_lookup(id, remote, &found);
+    }
+
+    /// Stores the result of a lookup.
+    fn record_lookup(&self, id: ShardId, remote: &RemoteShard, found: &MembershipInfo) {
         let leader = found
             .leader_address()
             .map(|(node, address)| Leader { node, address: address.to_owned() });
         tracing::debug!(shard = id.0, found.leader, found.is_failing, "looked up the leader");
+
         let mut state = remote.state.lock();
-        (state.is_trusted, state.has_failed) = (leader.is_some(), leader.is_none());
+        state.is_trusted = leader.is_some();
+        state.has_failed = leader.is_none();
         state.ended_at = Some(Instant::now());
         state.is_failing = found.is_failing;
+
         let is_reached = !found.is_failing
-            && leader.as_ref().is_some_and(|it| !self.transport.is_link_broken(&it.address));
-        state.unreachable_since =
-            state.unreachable_since.or(state.ended_at).filter(|_| !is_reached);
+            && leader
+                .as_ref()
+                .is_some_and(|leader| !self.transport.is_link_broken(&leader.address));
+        if is_reached {
+            state.unreachable_since = None;
+        } else if state.unreachable_since.is_none() {
+            state.unreachable_since = state.ended_at;
+        }
+
         if found.membership.log_id().is_some() {
             let members = found.membership.membership().nodes();
             state.members = Arc::new(members.map(|(id, node)| (*id, node.addr.clone())).collect());
@@ -194,12 +221,20 @@ impl Shards {
                 Some((*node, membership_of(&*self.transport, id, address).await?))
             })
             .collect();
-        let (mut merged, mut witnesses) = (MembershipInfo::default(), 0);
+
+        let mut merged = MembershipInfo::default();
+        let mut witnesses = 0;
         while let Some(answer) = answers.next().await {
             let Some((node, mut info)) = answer else { continue };
-            info.leader = info.leader.filter(|_| info.term >= term);
-            witnesses +=
-                usize::from(info.leader.is_some()) + usize::from(info.leader == Some(node));
+            if info.term < term {
+                info.leader = None;
+            }
+
+            witnesses += match info.leader {
+                Some(leader) if leader == node => 2,
+                Some(_) => 1,
+                None => 0,
+            };
             merged.merge(info);
             if witnesses >= 2 {
                 break;
@@ -282,7 +317,9 @@ impl LeaderSource for AnyShard<'_> {
         }
         if let Some(remote) = self.shards.remote.read().get(&self.id) {
             let mut state = remote.state.lock();
-            state.is_trusted &= remote.leader.borrow().as_ref().is_none_or(|it| it.node != node);
+            if remote.leader.borrow().as_ref().is_some_and(|leader| leader.node == node) {
+                state.is_trusted = false;
+            }
         }
     }
 
@@ -290,6 +327,7 @@ impl LeaderSource for AnyShard<'_> {
         if let Some(replica) = self.informed_replica() {
             return replica.wait_for_other_leader(node).await;
         }
+
         let remote = self.shards.remote(self.id);
         let mut known = remote.leader.subscribe();
         let other_leader = known.wait_for(|known| known.as_ref().is_some_and(|it| it.node != node));
@@ -372,7 +410,8 @@ impl RaftNode {
         if !self.may_have_leader(id) {
             return false;
         }
-        match self.shards.find(id).ok().filter(|replica| replica.known_leader().is_some()) {
+
+        match self.shards.any_shard(id).informed_replica() {
             Some(replica) => !replica.status().health.is_cut_off,
             None => {
                 let is_found = self.find_current_leader(id).await.is_ok();
@@ -387,6 +426,7 @@ impl RaftNode {
         if let Some(leader) = self.shards.local_leader(id) {
             return leader.is_some();
         }
+
         let remote = self.shards.remote(id);
         let has_failed = remote.state.lock().has_failed;
         if has_failed && remote.turn.try_lock().is_ok() {

@@ -1,11 +1,11 @@
-//! A node's view of its cluster: which shards exist, which of them it holds, and who leads the others.
+//! A node's view of its cluster: which shards exist, which of them it hosts, and who leads the others.
 //!
 //! ```text
 //!  directory   shard 0, on every node, lists the shards with their first members, and the zones
 //!  hosting     opens the replicas of which this node is a member, and deletes the others
 //!  leaders     finds the leader of any shard, on demand
 //!  readiness   whether this node can serve some shard
-//!  recovery    an operator recovers a shard that has lost its majority, or releases a restored one
+//!  recovery    an operator recovers a shard that has lost its majority, or activates a restored one
 //!  time        an operator accepts the system clocks
 //! ```
 //! For a shard of which it is not a member, a node has no Raft, no files and no task.
@@ -24,8 +24,8 @@ use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use tercet_machine::{Command, DeliveryReply, RequestId, ShardId, SystemCommand, Topology};
 
-pub use self::directory::parse_zone;
 pub(crate) use self::directory::place_units;
+pub use self::directory::{InvalidZone, parse_zone};
 pub use self::hosting::Replicas;
 use self::leaders::RemoteShard;
 pub use self::recovery::EmptyShard;
@@ -84,11 +84,9 @@ impl OutboxSink for Shards {
     }
 
     fn nodes(&self) -> BTreeMap<u64, String> {
-        let members = self
-            .find(ShardId::DIRECTORY)
-            .map(|directory| directory.status().members)
-            .unwrap_or_default();
-        members.into_iter().map(|(node, address, _)| (node, address)).collect()
+        let Ok(directory) = self.find(ShardId::DIRECTORY) else { return BTreeMap::new() };
+        let members = directory.status().members;
+        members.into_iter().map(|member| (member.node, member.address)).collect()
     }
 
     fn is_placed(&self, shard: ShardId) -> bool {
@@ -96,19 +94,25 @@ impl OutboxSink for Shards {
     }
 
     fn first_members(&self, shard: ShardId, configured: Vec<u64>) -> Option<Vec<u64>> {
-        match self.is_placed(shard) {
-            true => Some(self.topology().unit_of(shard)?.1.first_members.clone()),
-            false => Some(configured),
+        if !self.is_placed(shard) {
+            return Some(configured);
         }
+
+        let topology = self.topology();
+        let (_, unit) = topology.unit_of(shard)?;
+        Some(unit.first_members.clone())
     }
 
     fn preferred_leader(&self, shard: ShardId, voters: &[u64]) -> Option<u64> {
         if !self.is_placed(shard) {
             return nth_voter(shard.0, voters);
         }
+
         let topology = self.topology();
         let (number, unit) = topology.unit_of(shard)?;
-        let first = unit.first_members.first().filter(|first| voters.contains(first));
-        first.copied().or_else(|| nth_voter(number, voters))
+        match unit.first_members.first() {
+            Some(first) if voters.contains(first) => Some(*first),
+            _ => nth_voter(number, voters),
+        }
     }
 }

@@ -52,6 +52,7 @@ impl RaftNode {
         if reasons.is_empty() && !self.can_serve_any_unit(&statuses, Lookups::Any) {
             reasons.push("this node reaches no shard that has a leader and a majority".to_owned());
         }
+
         self.was_ready.fetch_or(reasons.is_empty(), Ordering::Relaxed);
         reasons
     }
@@ -63,6 +64,7 @@ impl RaftNode {
         if count == 0 {
             return vec!["the directory lists no shards yet".to_owned()];
         }
+
         let is_early = self.uptime() < REJOIN_CHECK_TIMEOUT;
         let mut reasons = Vec::new();
         for id in (0..=count).map(ShardId) {
@@ -78,8 +80,8 @@ impl RaftNode {
         reasons
     }
 
-    /// A call may need all shards of a unit. Other nodes are asked only if no unit in which this one
-    /// votes will do.
+    /// Whether this node can serve all shards of some unit; a call may need all of them. Other nodes are asked
+    /// only if this node can serve no unit in which it votes.
     fn can_serve_any_unit(&self, statuses: &[ShardStatus], lookups: Lookups) -> bool {
         let own: BTreeMap<ShardId, bool> = statuses
             .iter()
@@ -88,19 +90,27 @@ impl RaftNode {
             .collect();
         let shards: Vec<ShardId> = (1..=self.shard_count()).map(ShardId).collect();
         let mut units = shards.chunks(self.shards_per_unit() as usize);
-        units.clone().any(|unit| unit.iter().all(|shard| own.get(shard) == Some(&true)))
-            || units.any(|unit| {
-                // Each shard is looked up, so that the next check has all results.
-                let failing = unit.iter().filter(|shard| match own.get(shard) {
-                    Some(can_serve) => !can_serve,
-                    None => {
-                        !self.shards.reaches_leader(**shard)
-                            || (lookups == Lookups::Recent
-                                && !self.shards.has_recent_lookup(**shard))
-                    }
-                });
-                failing.count() == 0
-            })
+
+        if units.clone().any(|unit| unit.iter().all(|shard| own.get(shard) == Some(&true))) {
+            return true;
+        }
+
+        units.any(|unit| {
+            // The loop does not end early. Each shard is looked up, so that the next check has all results.
+            let mut can_serve_all = true;
+            for shard in unit {
+                can_serve_all &= match own.get(shard) {
+                    Some(can_serve) => *can_serve,
+                    None => self.reaches_remote_leader(*shard, lookups),
+                };
+            }
+            can_serve_all
+        })
+    }
+
+    fn reaches_remote_leader(&self, shard: ShardId, lookups: Lookups) -> bool {
+        self.shards.reaches_leader(shard)
+            && (lookups == Lookups::Any || self.shards.has_recent_lookup(shard))
     }
 }
 

@@ -4,7 +4,7 @@
 //!  give up the lost nodes, on every other node ─> recover each shard without a majority, at its best
 //!  survivor ─> add members as usual ─> unlock it, if its machine asks for a check
 //! ```
-//! A restored shard is released instead. The other shards serve meanwhile.
+//! A restored shard is only activated (`tercet cluster release`). The other shards serve meanwhile.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use tokio::time::{sleep, timeout};
 use crate::limits::MAX_STORE_IDS;
 use crate::node::RaftNode;
 use crate::shard::{
-    MemberError, ProposeError, RecoveryPlan, ShardControl, ShardError, lacks_replica, membership_of,
+    MemberError, ProposeError, RecoveryPlan, ShardControl, ShardError, ShardStatus, lacks_replica,
+    membership_of,
 };
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,37 +63,39 @@ impl RaftNode {
         lost: BTreeSet<u64>,
         if_empty: EmptyShard,
     ) -> Result<(), MemberError> {
-        let invalid = |text: String| Err(MemberError::Invalid(text));
         // Without its directory this node does not know the other shards.
         for needed in [ShardId::DIRECTORY, id] {
             if self.shards.find(needed).is_ok_and(|replica| replica.status().is_damaged) {
-                return invalid(format!(
+                return Err(MemberError::Invalid(format!(
                     "the rows of shard {} are damaged on node {}",
                     needed.0,
                     self.node()
-                ));
+                )));
             }
         }
 
         let shard_count = self.shard_count();
-        let replica = self.shards.find(id).ok().filter(|replica| replica.status().last > 0);
-        let replica = match replica {
-            Some(replica) => replica,
-            None if if_empty == EmptyShard::Refuse || !(1..=shard_count).contains(&id.0) => {
-                return invalid(format!("node {} has no data of shard {}", self.node(), id.0));
-            }
-            None => match self.find_member(id, &lost).await {
-                Some(node) => {
-                    return invalid(format!("node {node} has a replica of shard {}", id.0));
+        let replica = match self.shards.find(id) {
+            Ok(replica) if replica.status().last > 0 => replica,
+            _ => {
+                if if_empty == EmptyShard::Refuse || !(1..=shard_count).contains(&id.0) {
+                    let text = format!("node {} has no data of shard {}", self.node(), id.0);
+                    return Err(MemberError::Invalid(text));
                 }
-                None => self.open_empty(id).await?,
-            },
+                if let Some(node) = self.find_member(id, &lost).await {
+                    let text = format!("node {node} has a replica of shard {}", id.0);
+                    return Err(MemberError::Invalid(text));
+                }
+                self.open_empty(id).await?
+            }
         };
+
         self.give_up_nodes(&lost)?;
         let address = self.nodes().remove(&self.node()).unwrap_or_default();
         let mut gone = self.former_members(&*replica, &lost).await;
         gone.extend(lost);
         replica.recover(RecoveryPlan { gone, address, shard_count }).await?;
+
         // The only voter must be able to lead.
         self.drain(false).await.map_err(|error| MemberError::Unknown(error.to_string()))
     }
@@ -104,13 +107,14 @@ impl RaftNode {
         replica: &dyn ShardControl,
         lost: &BTreeSet<u64>,
     ) -> BTreeSet<u64> {
-        let status = replica.status();
-        let (id, mut others) = (status.shard, status.members);
-        others.retain(|(node, ..)| *node != self.node() && !lost.contains(node));
+        let ShardStatus { shard, members: mut others, .. } = replica.status();
+        others.retain(|member| member.node != self.node() && !lost.contains(&member.node));
+
         let transport = &*self.shards.transport;
-        let answers = others.iter().map(|(node, address, _)| async move {
-            transport.register_peer(*node, address);
-            lacks_replica(transport, id, address).await.then_some(*node)
+        let answers = others.iter().map(|member| async move {
+            transport.register_peer(member.node, &member.address);
+            let is_former = lacks_replica(transport, shard, &member.address).await;
+            if is_former { Some(member.node) } else { None }
         });
         join_all(answers).await.into_iter().flatten().collect()
     }
@@ -119,6 +123,7 @@ impl RaftNode {
     async fn find_member(&self, id: ShardId, lost: &BTreeSet<u64>) -> Option<u64> {
         let mut others = self.nodes();
         others.retain(|node, _| *node != self.node() && !lost.contains(node));
+
         let transport = &*self.shards.transport;
         let answers = others.iter().map(|(node, address)| async move {
             transport.register_peer(*node, address);
@@ -127,7 +132,7 @@ impl RaftNode {
         join_all(answers).await.into_iter().flatten().next()
     }
 
-    /// Has the shard opened, as if a leader had sent entries for it.
+    /// Makes the hosting task open the shard, as if a leader had sent entries for it, and waits for that.
     async fn open_empty(&self, id: ShardId) -> Result<Arc<dyn ShardControl>, MemberError> {
         let opened = async {
             loop {
@@ -138,8 +143,10 @@ impl RaftNode {
                 sleep(OPEN_POLL_INTERVAL).await;
             }
         };
-        let late = |_| MemberError::Unknown("the empty replica does not open".to_owned());
-        timeout(OPEN_TIMEOUT, opened).await.map_err(late)
+
+        timeout(OPEN_TIMEOUT, opened)
+            .await
+            .map_err(|_| MemberError::Unknown("the empty replica does not open".to_owned()))
     }
 
     /// Makes a recovered shard accept commands again. Any node can do this.
@@ -147,14 +154,14 @@ impl RaftNode {
         self.propose_system(id, SystemCommand::Unlock {}).await
     }
 
-    /// Ends the hold of a restored shard. Any node can do this.
-    pub async fn release(&self, id: ShardId) -> Result<(), ProposeError> {
-        self.propose_system(id, SystemCommand::Release {}).await
+    /// Activates a restored shard; users know this as `tercet cluster release`. Any node can do this.
+    pub async fn activate(&self, id: ShardId) -> Result<(), ProposeError> {
+        self.propose_system(id, SystemCommand::Activate {}).await
     }
 
-    /// What [`Self::release`] would let happen, according to this node's replica.
-    pub fn describe_release(&self, id: ShardId) -> Result<Vec<String>, ShardError> {
-        self.shards.find(id)?.describe_release()
+    /// What [`Self::activate`] would let happen, according to this node's replica.
+    pub fn describe_activation(&self, id: ShardId) -> Result<Vec<String>, ShardError> {
+        self.shards.find(id)?.describe_activation()
     }
 
     async fn propose_system(

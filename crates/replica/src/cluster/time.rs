@@ -31,7 +31,7 @@ pub struct AcceptedTime {
 
 impl RaftNode {
     /// Makes the time of a majority of the system clocks the cluster time, even if it is earlier.
-    /// Each shard follows within seconds, and ends its hold on expiry. A node that is down follows
+    /// Each shard follows within seconds, and resumes expiry if that was suspended. A node that is down follows
     /// when it returns.
     pub async fn accept_time(&self) -> Result<AcceptedTime, ClocksDisagree> {
         let mut reports = self.exchange_clocks().await;
@@ -39,11 +39,13 @@ impl RaftNode {
         reports.push(own);
         reports.sort_by_key(|report| report.system_ms);
         let time_ms = reports[reports.len() / 2].system_ms;
+
         let agreeing = reports.iter().filter(|it| !are_far_apart(it.system_ms, time_ms)).count();
         let nodes = self.nodes().len();
         if agreeing <= nodes / 2 {
             return Err(ClocksDisagree { agreeing, nodes });
         }
+
         self.clock().accept(time_ms, own.epoch);
         tracing::warn!(former_ms = own.time_ms, time_ms, "an operator has accepted the time");
         self.exchange_clocks().await;

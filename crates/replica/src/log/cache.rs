@@ -48,7 +48,7 @@ pub(super) struct TailCache {
     /// The index of the last entry that is synced to the disk.
     synced_index: Option<u64>,
     budget: Arc<CacheBudget>,
-    /// Whether an entry was added since the last call of [`Self::release_if_idle`].
+    /// Whether an entry was added since the last call of [`Self::free_if_idle`].
     is_used: bool,
 }
 
@@ -74,21 +74,24 @@ impl TailCache {
 
     /// Drops most entries if none was added since the last call, so that busy shards can use the
     /// memory.
-    pub(super) fn release_if_idle(&mut self) {
-        if !std::mem::take(&mut self.is_used) {
-            while self.bytes > MIN_TAIL_CACHE_SHARE_BYTES && self.can_evict_oldest() {
-                self.pop_front();
-            }
-            self.entries.shrink_to_fit();
+    pub(super) fn free_if_idle(&mut self) {
+        let was_used = std::mem::take(&mut self.is_used);
+        if was_used {
+            return;
         }
+
+        while self.bytes > MIN_TAIL_CACHE_SHARE_BYTES && self.can_evict_oldest() {
+            self.pop_front();
+        }
+        self.entries.shrink_to_fit();
     }
 
     fn pop_front(&mut self) {
         let removed = self.entries.pop_front();
-        self.release_memory_of(removed.as_ref());
+        self.free_memory_of(removed.as_ref());
     }
 
-    fn release_memory_of(&mut self, removed: Option<&Entry>) {
+    fn free_memory_of(&mut self, removed: Option<&Entry>) {
         let bytes = removed.map_or(0, memory_bytes);
         self.bytes -= bytes;
         self.budget.tail_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -96,30 +99,26 @@ impl TailCache {
 
     /// Whether the oldest entry is synced, and not the only one.
     fn can_evict_oldest(&self) -> bool {
-        let is_synced = |entry: &Entry| {
-            self.synced_index.is_some_and(|synced_index| entry.log_id.index <= synced_index)
+        let (Some(oldest), Some(synced_index)) = (self.entries.front(), self.synced_index) else {
+            return false;
         };
-        self.entries.len() > 1 && self.entries.front().is_some_and(is_synced)
+        self.entries.len() > 1 && oldest.log_id.index <= synced_index
     }
 
     /// Records that all entries up to `index` are synced.
     pub(super) fn set_synced(&mut self, index: u64) {
-        self.synced_index =
-            Some(self.synced_index.map_or(index, |synced_index| synced_index.max(index)));
+        self.synced_index = self.synced_index.max(Some(index));
         self.evict_over_budget();
     }
 
+    /// Removes the entries after `index`, or all entries if it is `None`.
     pub(super) fn truncate_after(&mut self, index: Option<u64>) {
-        while self
-            .entries
-            .back()
-            .is_some_and(|entry| index.is_none_or(|index| entry.log_id.index > index))
-        {
+        while self.entries.back().is_some_and(|entry| Some(entry.log_id.index) > index) {
             let removed = self.entries.pop_back();
-            self.release_memory_of(removed.as_ref());
+            self.free_memory_of(removed.as_ref());
         }
-        self.synced_index =
-            self.synced_index.zip(index).map(|(synced_index, index)| synced_index.min(index));
+
+        self.synced_index = self.synced_index.min(index);
     }
 
     pub(super) fn purge(&mut self, upto: u64) {
@@ -137,6 +136,7 @@ impl TailCache {
     pub(super) fn read(&self, from: u64, to: u64, max_bytes: usize) -> Option<Vec<Entry>> {
         let first_index = self.first_index()?;
         let position = usize::try_from(from.checked_sub(first_index)?).ok()?;
+
         let mut bytes = 0;
         let mut entries = Vec::new();
         for entry in self.entries.iter().skip(position).take_while(|entry| entry.log_id.index < to)
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn caches_stay_within_the_budget_and_idle_ones_are_released() {
+    fn caches_stay_within_the_budget_and_idle_ones_are_freed() {
         let budget = Arc::new(CacheBudget::default());
         let mut caches = [0; 3].map(|_| TailCache::new(Arc::clone(&budget)));
         for cache in &mut caches {
@@ -214,7 +214,7 @@ mod tests {
             "the budget is the sum of the caches"
         );
         for call in [1, 2] {
-            caches.iter_mut().for_each(TailCache::release_if_idle);
+            caches.iter_mut().for_each(TailCache::free_if_idle);
             assert_eq!(
                 used(&caches) <= slack,
                 call == 2,

@@ -43,7 +43,12 @@ pub(crate) fn reset_id() -> LogId {
 
 /// The last purged entry after a purge up to `upto`, or `None` if `upto` is [`reset_id`].
 pub(crate) fn purged_id(upto: LogId) -> Option<LogId> {
-    Some(upto).filter(|upto| *upto != reset_id())
+    if upto == reset_id() { None } else { Some(upto) }
+}
+
+/// The error of a job that the writer will never finish.
+pub(super) fn writer_stopped() -> io::Error {
+    io::Error::other("the log's writer has stopped")
 }
 
 /// Changes of one shard that share an fsync. After a crash, the log may have only a prefix.
@@ -58,11 +63,12 @@ impl LogJob {
     /// The approximate size on the disk. The writer uses it to limit the bytes of one fsync.
     pub(crate) fn bytes(&self) -> usize {
         const METADATA_OP_BYTES: usize = 32;
-        let bytes = |op: &LogOp| match op {
+
+        let op_bytes = self.ops.iter().map(|op| match op {
             LogOp::Append { frame, .. } => frame.len(),
             _ => METADATA_OP_BYTES,
-        };
-        self.ops.iter().map(bytes).sum()
+        });
+        op_bytes.sum()
     }
 }
 
@@ -121,8 +127,8 @@ pub(crate) trait LogEngine: Send + Sync + 'static {
     /// Stops before a damaged record, and fails if that is the first one.
     fn read(&self, shard: ShardId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>>;
 
-    /// Reads a message body. The caller must verify its checksum. Returns `None` if the log does
-    /// not have the entry. Errors: `WouldBlock` if that needs the disk, and the thread must not wait for it.
+    /// Reads a message body. The caller must verify its checksum. Returns `None` if the log does not have
+    /// the entry. Fails with `WouldBlock` if that needs the disk, and the thread must not wait for it.
     fn read_slice(
         &self,
         shard: ShardId,

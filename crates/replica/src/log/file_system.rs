@@ -1,5 +1,5 @@
-//! The calls that the log makes to the file system. Tests and the simulation put a disk in its place
-//! that loses what was not synced.
+//! The calls that the log makes to the file system. Tests and the simulation replace it by a simulated
+//! disk that loses what was not synced.
 //!
 //! The syncs are `#[track_caller]`, so that a test can leave out one of them at a time.
 
@@ -136,7 +136,7 @@ impl OpenFile for File {
 
     fn preallocate(&self, bytes: u64) -> io::Result<()> {
         match fallocate(self, FallocateFlags::empty(), 0, bytes) {
-            // Without support of the file system the file grows with its writes.
+            // If the file system does not support this, the file grows with its writes.
             // The two errors differ only on macOS.
             Err(error) if error == Errno::OPNOTSUPP || error == Errno::NOTSUP => Ok(()),
             other => Ok(other?),
@@ -147,7 +147,7 @@ impl OpenFile for File {
         self.sync_data()
     }
 
-    // macOS takes no such advice.
+    // macOS has no such call.
     #[cfg(not(target_vendor = "apple"))]
     fn drop_cache(&self, offset: u64, bytes: Option<NonZeroU64>) {
         let _ = rustix::fs::fadvise(self, offset, bytes, rustix::fs::Advice::DontNeed);

@@ -52,6 +52,7 @@ impl FsyncHistogram {
     pub(crate) fn record(&self, duration: Duration) {
         let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX).max(1);
         let bucket = ((u64::BITS - micros.leading_zeros()) as usize).min(BUCKETS - 1);
+
         if let Some(counter) = self.buckets.get(bucket) {
             counter.fetch_add(1, Ordering::Relaxed);
         }
@@ -59,11 +60,12 @@ impl FsyncHistogram {
     }
 
     pub(crate) fn durations(&self) -> FsyncDurations {
-        let bucket = |(bucket, count): (usize, &AtomicU64)| {
+        let buckets = self.buckets.iter().enumerate().map(|(bucket, count)| {
             (Duration::from_micros(1 << bucket), count.load(Ordering::Relaxed))
-        };
+        });
+
         FsyncDurations {
-            buckets: self.buckets.iter().enumerate().map(bucket).collect(),
+            buckets: buckets.collect(),
             total: Duration::from_micros(self.total_us.load(Ordering::Relaxed)),
         }
     }
@@ -80,6 +82,7 @@ impl FsyncHistogram {
         entries: impl Iterator<Item = (ShardId, u64)>,
     ) {
         let Some(recent) = self.recent.get() else { return };
+
         let mut last_entries: Vec<(ShardId, u64)> = Vec::new();
         for (shard, index) in entries {
             match last_entries.iter_mut().find(|(other, _)| *other == shard) {
@@ -87,6 +90,7 @@ impl FsyncHistogram {
                 None => last_entries.push((shard, index)),
             }
         }
+
         let mut recent = recent.lock();
         if recent.len() == MAX_RECENT_FSYNCS {
             recent.pop_front();
@@ -97,14 +101,16 @@ impl FsyncHistogram {
     /// The fsync that made an entry durable on this node, if it is among the last ones.
     pub(crate) fn find(&self, shard: ShardId, index: u64) -> Option<Fsync> {
         let recent = self.recent.get()?.lock();
-        let has_entry = |recent: &RecentFsync| {
+        let position = recent.iter().position(|recent| {
             recent.last_entries.iter().any(|(other, last)| *other == shard && *last >= index)
-        };
-        let position = recent.iter().position(has_entry)?;
+        })?;
+
         // If the list is full and its oldest fsync matches, an even older fsync that is no longer
         // listed may have made the entry durable.
-        let is_certain = position > 0 || recent.len() < MAX_RECENT_FSYNCS;
-        recent.get(position).filter(|_| is_certain).map(|recent| recent.fsync)
+        if position == 0 && recent.len() >= MAX_RECENT_FSYNCS {
+            return None;
+        }
+        Some(recent[position].fsync)
     }
 
     /// The upper bound, in microseconds, of the bucket that contains `quantile` (0.0 to 1.0).
@@ -120,6 +126,7 @@ impl FsyncHistogram {
             reason = "a rank within a number of fsyncs needs no more than 52 bits"
         )]
         let rank = (total as f64 * quantile).ceil() as u64;
+
         let mut sum = 0;
         for (bucket, count) in counts.iter().enumerate() {
             sum += count;

@@ -31,4 +31,4 @@ pub use fsync_stats::{Fsync, FsyncDurations};
 pub(crate) use segment::SegmentLog;
 #[cfg(feature = "simulation")]
 pub(crate) use segment::{MemoryDisk, RowsFile, SimulatedLog};
-pub(crate) use shard_log::{PurgeHold, RemoteLog, ShardLog};
+pub(crate) use shard_log::{LogPin, RemoteLog, ShardLog};

@@ -1,9 +1,9 @@
 //! Reads the log ahead of the consumers of a backlog.
 //!
 //! When a long queue is consumed, its bodies are read about in the order in which they were written. So when
-//! two bodies lie close together, their whole block of the log is read, and serves the next ones. Once two blocks
-//! in a row have served a few, the following ones are loaded in the background. The consumers then find each body in
-//! memory, and no receive has to hand its thread over.
+//! two requested bodies lie close together, their whole block of the log is read, and serves the next ones.
+//! Once two consecutive blocks have had a few hits, the following ones are loaded in the background. The
+//! consumers then find each body in memory, and no receive blocks a thread on the disk.
 //!
 //! ```text
 //!  on disk   … | body 7 | body 8 | body 9 | … | body 130 | … | body 250 | … | body 370 | …
@@ -31,7 +31,7 @@ use crate::memory_only;
 const BLOCK_BYTES: u64 = READ_BLOCK_BYTES as u64;
 /// The following blocks are loaded when one has served this many bodies, and the one before it some.
 const HITS_BEFORE_READ_AHEAD: u32 = 4;
-/// So many misses are remembered, to recognize their neighbours.
+/// The number of recent misses that are remembered, to recognize sequential reads.
 const MAX_MISSES: usize = 32;
 
 /// A file of the log.
@@ -50,22 +50,23 @@ struct Blocks {
     blocks: VecDeque<Block>,
     /// The blocks that all shards of the node share.
     shared: Arc<Semaphore>,
-    /// One of those for each block beyond [`MIN_READ_BLOCKS`].
+    /// One permit of `shared` for each block beyond [`MIN_READ_BLOCKS`].
     permits: Vec<OwnedSemaphorePermit>,
     /// The positions of the last bodies that no block had, the oldest first.
     misses: VecDeque<u64>,
-    /// Whether there was a request since the last call of [`ReadBuffer::release_if_idle`].
+    /// Whether there was a request since the last call of [`ReadBuffer::free_if_idle`].
     is_used: bool,
 }
 
-/// A block that was asked for. It overlaps the next one, so that it has each small body that begins in it.
+/// A block that is loaded or being loaded. It overlaps the next one, so that it contains all of each small body
+/// that begins in it.
 #[derive(Debug, Default)]
 struct Block {
     /// The position of its first byte.
     start: u64,
     /// Empty until it is loaded, and shorter if the rest was not synced then.
     bytes: Bytes,
-    /// Meanwhile other readers read only their own bodies.
+    /// While this is set, other readers do not wait for the block, but read only their own bodies.
     is_loading: bool,
     hits: u32,
 }
@@ -102,23 +103,29 @@ impl ReadBuffer {
         if let Some(bytes) = self.read_buffered(body, file) {
             return Ok(bytes);
         }
+
         memory_only::check_may_read_disk()?;
         let is_small = body.bytes <= MAX_READ_BUFFER_GAP_BYTES;
         if is_small && self.0.lock().reserve_after_miss(body) {
             self.load(body.block_at(body.block_start()), &**file);
         }
+
         // If the block could not be read, the error may be in the bytes of a neighbour.
-        self.read_buffered(body, file)
-            .map_or_else(|| read_exactly(&**file, body.position, body.bytes), Ok)
+        match self.read_buffered(body, file) {
+            Some(bytes) => Ok(bytes),
+            None => read_exactly(&**file, body.position, body.bytes),
+        }
     }
 
     /// A body is copied out of its block, because a slice would keep all of that in memory.
     fn read_buffered(&self, body: BodyRange, file: &Arc<impl LogFile>) -> Option<Bytes> {
         let mut blocks = self.0.lock();
         blocks.is_used = true;
+
         let block = blocks.find(body.block_start())?;
         let from = usize::try_from(body.position - block.start).ok()?;
         let bytes = Bytes::copy_from_slice(block.bytes.get(from..from + body.bytes)?);
+
         block.hits = block.hits.saturating_add(1);
         if block.hits == HITS_BEFORE_READ_AHEAD && blocks.continues_backlog(body) {
             let ahead = blocks.reserve_after(body);
@@ -129,18 +136,23 @@ impl ReadBuffer {
     }
 
     fn load_in_background(&self, blocks: Vec<Range<u64>>, file: Arc<impl LogFile>) {
-        if !blocks.is_empty() {
-            let buffer = self.clone();
-            tercet_runtime::run_in_background(move || {
-                blocks.into_iter().for_each(|block| buffer.load(block, &*file));
-            });
+        if blocks.is_empty() {
+            return;
         }
+
+        let buffer = self.clone();
+        tercet_runtime::run_in_background(move || {
+            for block in blocks {
+                buffer.load(block, &*file);
+            }
+        });
     }
 
     /// Fills a block, unless it has been discarded meanwhile.
     fn load(&self, range: Range<u64>, file: &impl LogFile) {
         let length = usize::try_from(range.end.saturating_sub(range.start)).unwrap_or(0);
         let read = read_exactly(file, range.start, length);
+
         let mut blocks = self.0.lock();
         let Some(block) = blocks.find(range.start) else { return };
         block.is_loading = false;
@@ -157,7 +169,7 @@ impl ReadBuffer {
     }
 
     /// Frees the memory if there was no request since the last call.
-    pub(super) fn release_if_idle(&self) {
+    pub(super) fn free_if_idle(&self) {
         let mut blocks = self.0.lock();
         if !std::mem::take(&mut blocks.is_used) {
             blocks.clear();
@@ -186,21 +198,24 @@ impl Blocks {
         *self = Self::new(Arc::clone(&self.shared));
     }
 
-    /// Makes room for one more block. A shard leaves as many of the shared blocks free as it has, so that
-    /// those which begin to read later get their part.
+    /// Makes room for one more block, by taking a shared one or by evicting the oldest. One shard uses at most
+    /// half of the shared blocks that others leave, so that shards which begin to read later get some too.
     fn make_room(&mut self) {
         let free = self.shared.available_permits();
         if self.permits.len() > free + 1 {
             self.permits.pop();
             self.blocks.pop_front();
         }
+
         if self.blocks.len() < MIN_READ_BLOCKS {
             return;
         }
+
         let may_grow = self.blocks.len() < MAX_READ_BLOCKS && self.permits.len() < free;
-        match may_grow.then(|| Arc::clone(&self.shared).try_acquire_owned()) {
-            Some(Ok(permit)) => self.permits.push(permit),
-            _ => drop(self.blocks.pop_front()),
+        if may_grow && let Ok(permit) = Arc::clone(&self.shared).try_acquire_owned() {
+            self.permits.push(permit);
+        } else {
+            self.blocks.pop_front();
         }
     }
 
@@ -213,6 +228,7 @@ impl Blocks {
         if let Some(block) = self.find(start) {
             return !std::mem::replace(&mut block.is_loading, true);
         }
+
         self.make_room();
         self.blocks.push_back(Block { start, is_loading: true, ..Block::default() });
         true
@@ -221,8 +237,11 @@ impl Blocks {
     /// Returns whether the caller should load the block of this body, because a neighbour was missed too.
     fn reserve_after_miss(&mut self, body: BodyRange) -> bool {
         let max_distance = (body.bytes + MAX_READ_BUFFER_GAP_BYTES) as u64;
-        let is_neighbour = |miss: &u64| (1..=max_distance).contains(&miss.abs_diff(body.position));
-        let has_neighbour = self.misses.iter().any(is_neighbour);
+        let has_neighbour = self
+            .misses
+            .iter()
+            .any(|miss| (1..=max_distance).contains(&miss.abs_diff(body.position)));
+
         if self.misses.len() >= MAX_MISSES {
             self.misses.pop_front();
         }
@@ -232,8 +251,10 @@ impl Blocks {
 
     /// Whether the block before that of `body` has served bodies too.
     fn continues_backlog(&mut self, body: BodyRange) -> bool {
-        let before = body.block_start().checked_sub(BLOCK_BYTES);
-        before.and_then(|start| self.find(start)).is_some_and(|block| block.hits > 0)
+        let Some(previous_start) = body.block_start().checked_sub(BLOCK_BYTES) else {
+            return false;
+        };
+        self.find(previous_start).is_some_and(|block| block.hits > 0)
     }
 
     /// Adds the blocks after that of `body` which nobody has asked for yet, and returns them.
@@ -243,6 +264,7 @@ impl Blocks {
         let new: Vec<_> = following
             .filter(|range| !range.is_empty() && self.find(range.start).is_none())
             .collect();
+
         for range in &new {
             self.reserve(range.start);
         }
@@ -410,13 +432,13 @@ mod tests {
     }
 
     #[test]
-    fn idle_buffer_is_released() {
+    fn idle_buffer_is_freed() {
         let (buffer, file) = (own_buffer(), Arc::default());
         for position in [0, 100] {
             read_checked(&buffer, &file, small_body(position)).expect("read");
         }
         for (call, expected) in [(1, 1), (2, 0)] {
-            buffer.release_if_idle();
+            buffer.free_if_idle();
             assert_eq!(buffer.0.lock().blocks.len(), expected, "call {call}");
         }
     }

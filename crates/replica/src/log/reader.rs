@@ -43,8 +43,13 @@ impl ShardLog {
         // `read` begins after the purged entries.
         let index = state.purged.map_or(from, |purged| from.max(purged.index + 1));
         let is_committed = state.committed.is_some_and(|committed| committed.index >= index);
+
         let remote = self.remote.lock().clone();
-        let Some(remote) = remote.filter(|_| is_committed) else { return Err(damage) };
+        let Some(remote) = remote else { return Err(damage) };
+        if !is_committed {
+            return Err(damage);
+        }
+
         tracing::error!(index, %damage, "a log entry is damaged: fetching it from another member");
         self.record_damage(index);
         remote.fetch(index).await.ok_or(damage)
@@ -66,6 +71,7 @@ impl RaftLogReader<Config> for ShardLog {
             Bound::Excluded(index) => *index,
             Bound::Unbounded => u64::MAX,
         };
+
         let mut entries = Vec::new();
         while from < to {
             let part = self.read_or_fetch(from, to, usize::MAX).await?;

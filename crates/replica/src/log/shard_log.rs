@@ -19,7 +19,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::cache::TailCache;
 use super::engine::{
-    BodyLocation, LogEngine, LogJob, LogOp, ScrubPosition, ShardLogState, reset_id,
+    BodyLocation, LogEngine, LogJob, LogOp, ScrubPosition, ShardLogState, reset_id, writer_stopped,
 };
 use super::read_buffer::ReadBuffer;
 use crate::codec;
@@ -29,8 +29,8 @@ use crate::raft_types::{Config, Entry, LogId, Vote};
 struct SharedState {
     state: ShardLogState,
     tail: TailCache,
-    /// The number of existing [`PurgeHold`]s. While there is one, the log is not purged.
-    purge_holds: usize,
+    /// The number of existing [`LogPin`]s. While there is one, the log is not purged.
+    pins: usize,
     /// The index of the last entry that was found damaged on the disk.
     last_damaged: Option<u64>,
     /// See [`ShardLog::conflict`].
@@ -71,27 +71,29 @@ pub(crate) struct ShardLog {
 
 /// Keeps the log from being purged while it exists, unless the volume is nearly full. A purge in
 /// progress still completes.
-pub(crate) struct PurgeHold(ShardLog);
+pub(crate) struct LogPin(ShardLog);
 
-impl Drop for PurgeHold {
+impl Drop for LogPin {
     fn drop(&mut self) {
-        self.0.shared.lock().purge_holds -= 1;
+        self.0.shared.lock().pins -= 1;
     }
 }
 
 impl ShardLog {
     /// Opens the log of a shard. Fails if it is damaged; the replica must not start then.
     pub(crate) fn open(shard: ShardId, engine: Arc<dyn LogEngine>) -> io::Result<Self> {
-        let (state, cache_budget) = (engine.start(shard)?, engine.cache_budget());
+        let state = engine.start(shard)?;
+        let cache_budget = engine.cache_budget();
         let last = state.last.as_ref().map(|id| id.index);
         let shared = SharedState {
             state,
             tail: TailCache::new(Arc::clone(&cache_budget)),
-            purge_holds: 0,
+            pins: 0,
             last_damaged: None,
             conflict: None,
         };
         let sync = SyncState { synced: last, unsynced_bytes: 0, has_failed: false };
+
         Ok(Self {
             shard,
             engine,
@@ -130,6 +132,7 @@ impl ShardLog {
         let Some(payload) = cached else {
             return self.engine.read_slice(self.shard, location, &self.read_buffer);
         };
+
         let from = location.offset as usize;
         let to = from + location.bytes as usize;
         if to <= payload.len() {
@@ -181,28 +184,32 @@ impl ShardLog {
     /// Backpressure for the apply loop: waits until entry `index` is durable, or at most
     /// [`MAX_APPLY_AHEAD_BYTES`] of this log are unsynced.
     pub(crate) async fn wait_for_sync_backlog(&self, index: u64) -> io::Result<()> {
-        let is_within_limit = |sync: &SyncState| {
+        self.wait_for(|sync| {
             sync.unsynced_bytes <= MAX_APPLY_AHEAD_BYTES || self.is_synced_or_absent(sync, index)
-        };
-        self.wait_for(is_within_limit).await
+        })
+        .await
     }
 
+    /// Waits until `condition` is true. Fails once a write of the log has failed.
     async fn wait_for(&self, condition: impl Fn(&SyncState) -> bool) -> io::Result<()> {
         let mut sync = self.sync.subscribe();
-        let stopped = || io::Error::other("the log's writer has stopped");
-        let sync = sync.wait_for(|sync| sync.has_failed || condition(sync)).await;
-        if sync.map_err(|_| stopped())?.has_failed { Err(stopped()) } else { Ok(()) }
+        let reached = sync.wait_for(|sync| sync.has_failed || condition(sync)).await;
+
+        match reached {
+            Ok(sync) if !sync.has_failed => Ok(()),
+            _ => Err(writer_stopped()),
+        }
     }
 
-    /// Keeps the log from being purged.
-    pub(crate) fn hold(&self) -> PurgeHold {
-        self.shared.lock().purge_holds += 1;
-        PurgeHold(self.clone())
+    /// Keeps the log from being purged, until the result is dropped.
+    pub(crate) fn pin(&self) -> LogPin {
+        self.shared.lock().pins += 1;
+        LogPin(self.clone())
     }
 
-    /// Whether there is a [`PurgeHold`].
-    pub(crate) fn has_purge_hold(&self) -> bool {
-        self.shared.lock().purge_holds > 0
+    /// Whether there is a [`LogPin`].
+    pub(crate) fn is_pinned(&self) -> bool {
+        self.shared.lock().pins > 0
     }
 
     /// Remembers that an entry is damaged on the disk.
@@ -231,8 +238,10 @@ impl ShardLog {
         let state = &shared.state;
         // A deposed leader may have other entries, and Raft refuses them.
         let is_current = state.vote.is_none_or(|own| own.leader_id <= vote.leader_id);
+
         // Within one log, the order of the ids is the order of their indexes.
-        if let Some(committed) = state.committed.max(state.purged).filter(|_| is_current)
+        if is_current
+            && let Some(committed) = state.committed.max(state.purged)
             && let Some(id) = ids.find(|id| id.cmp(&committed) != id.index.cmp(&committed.index))
         {
             shared.conflict.get_or_insert_with(|| {
@@ -253,9 +262,9 @@ impl ShardLog {
     }
 
     /// Frees caches that were not used since the last call.
-    pub(crate) fn release_idle_memory(&self) {
-        self.shared.lock().tail.release_if_idle();
-        self.read_buffer.release_if_idle();
+    pub(crate) fn free_idle_memory(&self) {
+        self.shared.lock().tail.free_if_idle();
+        self.read_buffer.free_if_idle();
     }
 
     /// The bytes that the log of all shards takes on the volume.
@@ -269,14 +278,18 @@ impl ShardLog {
     pub(crate) fn last_index_before_tail(&self, tail_bytes: u64, tail_entries: u64) -> Option<u64> {
         let ShardLogState { purged, last, .. } = self.state();
         let purged = purged.map(|id| id.index);
-        let last = last.map(|id| id.index).filter(|last| purged < Some(*last))?;
-        let before_tail = self
-            .engine
-            .first_within(self.shard, tail_bytes)
-            .map_or(Some(last), |first| first.checked_sub(1));
-        before_tail
-            .max(last.checked_sub(tail_entries))
-            .filter(|before_tail| purged < Some(*before_tail))
+        let last = last?.index;
+        if purged >= Some(last) {
+            return None;
+        }
+
+        let by_bytes = match self.engine.first_within(self.shard, tail_bytes) {
+            Some(first) => first.checked_sub(1),
+            None => Some(last),
+        };
+        let by_entries = last.checked_sub(tail_entries);
+
+        by_bytes.max(by_entries).filter(|before_tail| purged < Some(*before_tail))
     }
 
     /// Entry `index`, if this node has it undamaged.
@@ -297,18 +310,25 @@ impl ShardLog {
         let cleared = {
             let mut shared = self.shared.lock();
             shared.tail.truncate_after(None);
-            let (vote, cleared) = (shared.state.vote, shared.state.last.max(shared.state.cleared));
+            let vote = shared.state.vote;
+            let cleared = shared.state.last.max(shared.state.cleared);
             shared.state = ShardLogState { vote, cleared, ..ShardLogState::default() };
             shared.last_damaged = None;
             shared.conflict = None;
             cleared
         };
-        let ops = [
+
+        let mut ops = Vec::with_capacity(4);
+        if let Some(cleared) = cleared {
+            ops.push(LogOp::Cleared(cleared));
+        }
+        ops.extend([
             LogOp::TruncateFrom { index: 0 },
             LogOp::Purge { upto: reset_id() },
             LogOp::Committed(None),
-        ];
-        self.submit_and_wait(cleared.map(LogOp::Cleared).into_iter().chain(ops).collect()).await?;
+        ]);
+        self.submit_and_wait(ops).await?;
+
         // Callbacks of earlier appends may have marked the removed entries as synced meanwhile.
         self.shared.lock().tail.truncate_after(None);
         self.sync.send_modify(|sync| sync.synced = None);
@@ -328,7 +348,7 @@ impl ShardLog {
             let _ = sender.send(result);
         };
         self.submit(ops, Some(Box::new(done)));
-        receiver.await.map_err(|_| io::Error::other("the log's writer has stopped"))?
+        receiver.await.map_err(|_| writer_stopped())?
     }
 
     /// Entries from the cache and this disk. Stops before a damaged entry, and fails if that is the
@@ -338,17 +358,22 @@ impl ShardLog {
             let shared = self.shared.lock();
             let first = shared.state.purged.as_ref().map_or(0, |id| id.index + 1);
             let end = shared.state.last.as_ref().map_or(0, |id| id.index + 1);
-            let (from, to) = (from.max(first), to.min(end));
+            let from = from.max(first);
+            let to = to.min(end);
             if from >= to {
                 return Ok(Vec::new());
             }
+
             if let Some(entries) = shared.tail.read(from, to, max_bytes) {
                 return Ok(entries);
             }
+
             // The read from the disk ends where the cache begins, because cached entries may not be
             // on the disk yet.
-            (from, shared.tail.first_index().map_or(to, |first| to.min(first)), to)
+            let disk_to = shared.tail.first_index().map_or(to, |first| to.min(first));
+            (from, disk_to, to)
         };
+
         let frames = self.engine.read(self.shard, from, disk_to, max_bytes)?;
         if frames.is_empty() {
             // The disk has nothing in this range. A log can begin at any index, so its first entry
@@ -357,6 +382,7 @@ impl ShardLog {
             let cached = tail.first_index().and_then(|first| tail.read(first, to, max_bytes));
             return Ok(cached.unwrap_or_default());
         }
+
         let mut entries = Vec::with_capacity(frames.len());
         for frame in &frames {
             match codec::read_entry(frame) {
@@ -402,7 +428,9 @@ impl RaftLogStorage<Config> for ShardLog {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let (mut ops, mut appended, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut ops = Vec::new();
+        let mut appended = Vec::new();
+        let mut bytes = 0;
         for mut entry in entries {
             // The checksum is computed here, and not by the log's writer.
             let frame = codec::Frame::compute_and_cache(&mut entry);
@@ -410,24 +438,34 @@ impl RaftLogStorage<Config> for ShardLog {
             bytes += codec::payload_bytes(&entry);
             appended.push(entry);
         }
+
         let last = appended.last().map(|entry| entry.log_id);
         {
+            // The entries can be read from now on, before they are durable.
             let mut shared = self.shared.lock();
-            appended.into_iter().for_each(|entry| shared.tail.push(entry));
-            shared.state.last = last.or(shared.state.last);
-            if let Some(last) = &last {
+            for entry in appended {
+                shared.tail.push(entry);
+            }
+            if let Some(last) = last {
+                shared.state.last = Some(last);
                 self.last_index.store(last.index, Ordering::Relaxed);
             }
             ops.push(LogOp::Committed(shared.state.committed));
         }
+
         // An increase cannot unblock a waiter, so none is woken.
         self.sync.send_if_modified(|sync| {
             sync.unsynced_bytes += bytes;
             false
         });
-        let (shared, sync) = (Arc::clone(&self.shared), Arc::clone(&self.sync));
+
+        // The log's writer calls `done` after the fsync.
+        let shared = Arc::clone(&self.shared);
+        let sync = Arc::clone(&self.sync);
         let done = move |result: io::Result<()>| {
-            if let (Ok(()), Some(last)) = (&result, last) {
+            if result.is_ok()
+                && let Some(last) = last
+            {
                 shared.lock().tail.set_synced(last.index);
             }
             sync.send_modify(|sync| {
@@ -448,16 +486,20 @@ impl RaftLogStorage<Config> for ShardLog {
         {
             let mut shared = self.shared.lock();
             shared.tail.truncate_after(upto);
-            let removes_entries =
-                upto.zip(shared.state.last).is_none_or(|(upto, last)| upto < last.index);
+            let removes_entries = match (upto, shared.state.last) {
+                (Some(upto), Some(last)) => upto < last.index,
+                _ => true,
+            };
             if removes_entries {
                 shared.state.last = last_log_id.or(shared.state.purged);
             }
             shared.last_damaged =
                 shared.last_damaged.filter(|last_damaged| Some(*last_damaged) <= upto);
         }
+
         let index = upto.map_or(0, |upto| upto + 1);
         self.submit_and_wait(vec![LogOp::TruncateFrom { index }]).await?;
+
         // Earlier appends have called back by now, and may have reported that removed entries are
         // synced.
         self.shared.lock().tail.truncate_after(upto);
@@ -476,6 +518,7 @@ impl RaftLogStorage<Config> for ShardLog {
                 shared.state.last = Some(log_id);
             }
         }
+
         self.submit_and_wait(vec![LogOp::Purge { upto: log_id }]).await?;
         self.sync.send_modify(|sync| sync.synced = sync.synced.max(Some(log_id.index)));
         Ok(())

@@ -1,4 +1,4 @@
-//! A file system in memory that keeps only what was synced for certain.
+//! A file system in memory, on which only synced data is certain to survive a power failure.
 //!
 //! After a power failure, each unsynced sector, each unsynced length and each unsynced name has its old
 //! or its new value, independently of all others. Real file systems keep more order than that.
@@ -58,6 +58,7 @@ impl Inode {
         for (offset, former) in self.undo.iter().rev() {
             disk.write(*offset, former);
         }
+
         let has_new_len = rng.random_bool(written_share);
         disk.set_len(if has_new_len { self.content.len() } else { self.synced_len });
 

@@ -50,7 +50,9 @@ impl SyncMarker {
         let file = files.open_or_create(path)?;
         let mut marker = Self { file, extent: found };
         marker.set_oldest_segment(found.oldest_segment)?;
-        path.parent().map_or(Ok(()), |dir| files.sync_dir(dir))?;
+        if let Some(dir) = path.parent() {
+            files.sync_dir(dir)?;
+        }
         Ok(marker)
     }
 
@@ -60,21 +62,25 @@ impl SyncMarker {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             file => read_all(&*file?)?,
         };
+
         // After a power failure a new file can have zeros instead of its content.
         if content.iter().all(|byte| *byte == 0) {
-            return match found == LogExtent::EMPTY {
-                true => Ok(()),
-                false => Err(damaged_file(path, "it is missing or empty")),
-            };
+            if found == LogExtent::EMPTY {
+                return Ok(());
+            }
+            return Err(damaged_file(path, "it is missing or empty"));
         }
+
         let (synced, oldest) = codec::verify_checksum(&Bytes::from(content))
             .and_then(|mut input| Ok((input.u64()?, input.u64()?)))
             .map_err(|error| damaged_file(path, error))?;
-        let show = |position: u64| {
-            format!("segment {} at {}", position >> 32, position & u64::from(u32::MAX))
-        };
+
         let loss = if found.end < synced {
-            format!("the log ends in {}, but was synced up to {}", show(found.end), show(synced))
+            format!(
+                "the log ends in {}, but was synced up to {}",
+                describe_position(found.end),
+                describe_position(synced)
+            )
         } else if found.oldest_segment > oldest {
             format!("segment {oldest} of the log is missing")
         } else {
@@ -85,10 +91,12 @@ impl SyncMarker {
 
     /// Records how far the log is synced (see [`LogExtent::end`]).
     pub(super) fn set_end(&mut self, end: u64) -> io::Result<()> {
-        match std::mem::replace(&mut self.extent.end, end) == end {
-            true => Ok(()),
-            false => self.write(),
+        if self.extent.end == end {
+            return Ok(());
         }
+
+        self.extent.end = end;
+        self.write()
     }
 
     /// Records durably that the segments before `number` may be deleted.
@@ -104,6 +112,11 @@ impl SyncMarker {
         out.u64(self.extent.oldest_segment);
         self.file.write(0, &[codec::with_checksum(&out.finish())])
     }
+}
+
+/// See [`LogExtent::end`] for the format of a position.
+fn describe_position(position: u64) -> String {
+    format!("segment {} at {}", position >> 32, position & u64::from(u32::MAX))
 }
 
 fn read_all(file: &dyn OpenFile) -> io::Result<Vec<u8>> {

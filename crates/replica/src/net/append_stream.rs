@@ -81,17 +81,20 @@ fn encode_frame(vectored: VectoredMessage, sender: &Frame) -> VecDeque<Bytes> {
     let data_bytes = vectored.len() as u64;
     let mut parts: VecDeque<Bytes> = vectored.parts().collect();
     let first_part = parts.pop_front().unwrap_or_default();
-    let (mut field_header, sender_fields) =
-        (BytesMut::with_capacity(MAX_FIELD_HEADER_BYTES), prost::Message::encode_to_vec(sender));
+
+    let sender_fields = prost::Message::encode_to_vec(sender);
+    let mut field_header = BytesMut::with_capacity(MAX_FIELD_HEADER_BYTES);
     encode_key(DATA_FIELD, WireType::LengthDelimited, &mut field_header);
     encode_varint(data_bytes, &mut field_header);
     let length = (field_header.len() + sender_fields.len()) as u64 + data_bytes;
+
     let mut out =
         BytesMut::with_capacity(GRPC_HEADER_BYTES + field_header.len() + first_part.len());
     out.put_u8(NOT_COMPRESSED);
     out.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
     out.extend_from_slice(&field_header);
     out.extend_from_slice(&first_part);
+
     parts.push_front(out.freeze());
     if !sender_fields.is_empty() {
         parts.push_back(sender_fields.into());
@@ -108,6 +111,7 @@ pub(super) async fn append(
     std::future::poll_fn(|context| channel.poll_ready(context))
         .await
         .map_err(|error| Status::from_error(error.into()))?;
+
     let body = tonic::body::Body::new(AppendBody {
         requests: requests.fuse(),
         parts: VecDeque::new(),
@@ -117,13 +121,16 @@ pub(super) async fn append(
     let request =
         request.header("te", "trailers").header("content-type", "application/grpc").body(body);
     let request = request.map_err(|error| Status::internal(error.to_string()))?;
+
     let response = channel.call(request).await.map_err(|error| Status::from_error(error.into()))?;
     if let Some(status) = Status::from_header_map(response.headers())
-        .filter(|status| status.code() != tonic::Code::Ok)
+        && status.code() != tonic::Code::Ok
     {
         return Err(status);
     }
-    let (code, decoder) = (response.status(), ProstCodec::<Frame, Frame>::default().decoder());
+
+    let code = response.status();
+    let decoder = ProstCodec::<Frame, Frame>::default().decoder();
     Ok(Streaming::new_response(decoder, response.into_body(), code, None, Some(MAX_MESSAGE_BYTES)))
 }
 

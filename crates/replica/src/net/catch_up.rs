@@ -62,6 +62,7 @@ impl CatchUpThrottle {
         if state.live_bytes_per_s < CATCH_UP_QUIET_BYTES_PER_S {
             return now;
         }
+
         let rate = CATCH_UP_BYTES_PER_S.max(state.live_bytes_per_s.saturating_mul(2));
         let due = state.next_send_at.max(now);
         // The delay is limited, because a commit may come to depend on this follower.
@@ -77,7 +78,8 @@ impl ThrottleState {
         if elapsed >= CATCH_UP_MEASURE_INTERVAL {
             let ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
             self.live_bytes_per_s = self.live_bytes.saturating_mul(1000) / ms;
-            (self.live_bytes, self.measured_at) = (0, now);
+            self.live_bytes = 0;
+            self.measured_at = now;
         }
     }
 }
@@ -127,6 +129,7 @@ impl StreamThrottle {
             self.catch_up.add_live(append.bytes, now);
             return now;
         }
+
         if self.blocks_commits { now } else { self.catch_up.reserve(append.bytes, now) }
     }
 

@@ -42,6 +42,7 @@ impl<S: Stream<Item = Append> + Unpin> CommitCoalescer<S> {
             } else {
                 self.requests.next().await
             };
+
             match next {
                 // A newer notification replaces the pending one.
                 Some(notification) if notification.entries.is_empty() => {
@@ -69,6 +70,7 @@ pub(super) fn coalesce_commits(
         pending: None,
         delay: Box::pin(sleep(COMMIT_NOTIFY_DELAY)),
     };
+
     futures::stream::unfold(coalescer, |mut coalescer| async {
         coalescer.next().await.map(|next| (next, coalescer))
     })

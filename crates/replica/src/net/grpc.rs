@@ -4,9 +4,9 @@
 //! receiver uses them to detect a node of another cluster ([`crate::cluster_id`]), and one with
 //! a replaced data directory ([`crate::store_id`]).
 //!
-//! On a slow link, pings and probes wait behind a large message, and would end its connection again and again. So such
-//! messages travel on a stream, on which the receiver reports their progress with empty frames. No ping is sent
-//! while those arrive, and `link_monitor` defers its probes.
+//! On a slow link, pings and probes wait behind a large message, and would end its connection again and
+//! again. So such messages travel on a stream, on which the receiver reports their progress with empty
+//! frames. No ping is sent while those arrive, and `link_monitor` defers its probes.
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -115,13 +115,19 @@ impl GrpcTransport {
     ) -> Result<Arc<Calls>, TransportError> {
         let address = link.address.as_str();
         let mut multiplexers = link.multiplexers.lock();
-        if let Some(multiplexer) = multiplexers.get(&class).filter(|open| !open.has_ended()) {
+        if let Some(multiplexer) = multiplexers.get(&class)
+            && !multiplexer.has_ended()
+        {
             return Ok(multiplexer.calls());
         }
+
         let channel = self.channel(class, link)?;
         let _runtime = self.runtime.as_ref().map(Handle::enter);
-        let open = |requests| open_forward_stream(channel, requests);
-        Ok(multiplexers.entry(class).insert_entry(Multiplexer::new(address, open)).get().calls())
+        let multiplexer =
+            Multiplexer::new(address, |requests| open_forward_stream(channel, requests));
+        let calls = multiplexer.calls();
+        multiplexers.insert(class, multiplexer);
+        Ok(calls)
     }
 
     /// Sends one request on a stream of its own.
@@ -165,6 +171,7 @@ impl Transport for GrpcTransport {
         let traffic = Arc::clone(&self.traffic);
         link.count_request(class);
         traffic.count_request(request.len());
+
         if matches!(class, ConnectionClass::Forward | ConnectionClass::ForwardedCall) {
             let calls = self.forwarded_calls(class, &link);
             return Box::pin(async move {
@@ -174,20 +181,19 @@ impl Transport for GrpcTransport {
                 Ok(response)
             });
         }
+
         let channel = self.channel(class, &link);
         let store_ids = Arc::clone(&self.store_ids);
         let cluster_guard = Arc::clone(&self.links.cluster_guard);
-        let (node, address) = (link.node, address.to_owned());
+        let node = link.node;
+        let address = address.to_owned();
         Box::pin(async move {
-            let response = client(channel?)
-                .call(with_store_ids(
-                    &store_ids,
-                    node,
-                    Frame { data: request, cluster_id, ..Frame::default() },
-                ))
-                .await;
+            let channel = channel?;
+            let frame = Frame { data: request, cluster_id, ..Frame::default() };
+            let response = client(channel).call(with_store_ids(&store_ids, node, frame)).await;
             let response =
                 response.map_err(|status| transport_error(address, &status))?.into_inner();
+
             // The response is returned even if the store ids do not match. If the peer's data
             // directory was replaced, the peer has already seen that in the request, and has
             // refused it.
@@ -195,9 +201,10 @@ impl Transport for GrpcTransport {
             let from = response.from.and_then(read_store_identity);
             let from = from.filter(|from| Some(from.node) == node);
             if !cluster_guard.is_stranger(peer_cluster) {
-                store_ids
-                    .on_response(from, remembered_store(response.to, &cluster_guard, peer_cluster));
+                let to = remembered_store(response.to, &cluster_guard, peer_cluster);
+                store_ids.on_response(from, to);
             }
+
             link.count_response(class);
             traffic.count_response(&response.data);
             Ok(response.data)
@@ -215,20 +222,24 @@ impl Transport for GrpcTransport {
         let sender = Frame { cluster_id, ..Frame::default() };
         let sender = with_store_ids(&self.store_ids, link.node, sender);
         let channel = self.channel(class, &link);
+
         let traffic = Arc::clone(&self.traffic);
         let requests = requests.inspect({
-            let (link, traffic) = (Arc::clone(&link), Arc::clone(&traffic));
+            let link = Arc::clone(&link);
+            let traffic = Arc::clone(&traffic);
             move |request| {
                 link.count_request(class);
                 traffic.count_request(request.len());
             }
         });
+
         let opened = open_stream(channel, address.to_owned(), requests.boxed(), sender);
         Box::pin(async move {
             // Without a connection, no request of the stream would be counted.
             link.count_request(class);
             let responses = opened.await?;
             link.count_response(class);
+
             let counted = responses.try_filter(move |response| {
                 let is_progress = response.is_empty();
                 if is_progress {
@@ -301,22 +312,20 @@ async fn open_stream(
 ) -> Result<ResponseStream, TransportError> {
     let opened = append(channel?, requests, sender).await;
     let responses = opened.map_err(|status| transport_error(address.clone(), &status))?;
-    let read = move |frame: Result<Frame, Status>| {
-        frame.map(|frame| frame.data).map_err(|status| transport_error(address.clone(), &status))
-    };
-    Ok(responses.map(read).boxed())
+
+    let responses = responses.map(move |frame| match frame {
+        Ok(frame) => Ok(frame.data),
+        Err(status) => Err(transport_error(address.clone(), &status)),
+    });
+    Ok(responses.boxed())
 }
 
 fn transport_error(address: String, status: &Status) -> TransportError {
     let reason = status.message().to_owned();
+
     // Only a failure to connect proves that the request was not sent.
-    let mut cause = status.source();
-    while let Some(error) = cause
-        && !error.is::<ConnectError>()
-    {
-        cause = error.source();
-    }
-    if cause.is_some() {
+    let mut causes = std::iter::successors(status.source(), |error| (*error).source());
+    if causes.any(<dyn std::error::Error>::is::<ConnectError>) {
         TransportError::Unreachable { address, reason }
     } else {
         TransportError::Broken { address, reason }
@@ -324,14 +333,13 @@ fn transport_error(address: String, status: &Status) -> TransportError {
 }
 
 /// Ignores an identity that a build with another format version has sent. That node is refused, so
-/// it must neither be remembered nor make this node take its own directory for a replaced one.
+/// it must neither be remembered nor make this node mistake its own directory for a replaced one.
 fn read_store_identity(identity: wire::StoreIdentity) -> Option<StoreIdentity> {
     let wire::StoreIdentity { node, store_id, starts, format_version } = identity;
-    (format_version == u32::from(FORMAT_VERSION)).then_some(StoreIdentity {
-        node,
-        store_id,
-        starts,
-    })
+    if format_version != u32::from(FORMAT_VERSION) {
+        return None;
+    }
+    Some(StoreIdentity { node, store_id, starts })
 }
 
 impl From<StoreIdentity> for wire::StoreIdentity {
@@ -358,7 +366,8 @@ fn remembered_store(
     cluster_guard: &ClusterGuard,
     peer_cluster: ClusterId,
 ) -> Option<StoreIdentity> {
-    to.and_then(read_store_identity).filter(|_| cluster_guard.is_compatible(peer_cluster))
+    let to = read_store_identity(to?)?;
+    if cluster_guard.is_compatible(peer_cluster) { Some(to) } else { None }
 }
 
 /// Passes messages to the shards of this process.
@@ -380,7 +389,7 @@ impl GrpcHandler {
         Self { router, store_ids, links, node }
     }
 
-    /// Refuses a node of another cluster. A blank one, which has joined none, is let in.
+    /// Refuses a node of another cluster. A blank one, which has joined none, is accepted.
     fn check_cluster(&self, cluster_id: u64) -> Result<(), Status> {
         let peer_cluster = ClusterId::from_number(cluster_id);
         if peer_cluster == ClusterId::NONE
@@ -404,24 +413,22 @@ impl GrpcHandler {
         };
 
         // Only the first frame has the sender's identity. It cannot change within a stream.
-        let (sender, _) = self.check_sender(peer, first.cluster_id, (first.from, first.to));
+        let (sender, _) = self.check_sender(peer, &first);
         let messages = stream::iter([first.data]).chain(frames.map(|frame| frame.data));
         self.router.stream_from(sender, messages.boxed()).await
     }
 
     /// Checks the identities in a request. Returns its sender, and the node id that it claims.
-    fn check_sender(
-        &self,
-        peer: PeerIdentity,
-        cluster_id: u64,
-        (from, to): (Option<wire::StoreIdentity>, Option<wire::StoreIdentity>),
-    ) -> (Sender, Option<u64>) {
-        let cluster_id = ClusterId::from_number(cluster_id);
+    fn check_sender(&self, peer: PeerIdentity, request: &Frame) -> (Sender, Option<u64>) {
+        let Frame { from, to, .. } = *request;
+        let cluster_id = ClusterId::from_number(request.cluster_id);
         let from = from.and_then(read_store_identity).filter(|from| peer.may_be(from.node));
+
         let cluster_guard = self.router.cluster_guard();
         // This node must not vote or acknowledge in place of one that had its address before.
         let is_misdirected = to.is_some_and(|to| to.node != self.node);
         let to = remembered_store(to, cluster_guard, cluster_id);
+
         // The check of the cluster id refuses a stranger, and says why.
         let stores_match = cluster_guard.is_stranger(cluster_id)
             || (!is_misdirected && self.store_ids.on_request(from, to));
@@ -431,23 +438,22 @@ impl GrpcHandler {
 
 /// The peer that [`super::service::ReplicationService`] has authenticated.
 fn authenticated_peer<T>(request: &Request<T>) -> Result<PeerIdentity, Status> {
-    let missing = || Status::permission_denied("the caller is not authenticated");
-    request.extensions().get::<PeerIdentity>().copied().ok_or_else(missing)
+    let peer = request.extensions().get::<PeerIdentity>().copied();
+    peer.ok_or_else(|| Status::permission_denied("the caller is not authenticated"))
 }
 
 #[tonic::async_trait]
 impl Replication for GrpcHandler {
     async fn call(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let peer = authenticated_peer(&request)?;
-        let Frame { data, cluster_id, from, to } = request.into_inner();
-        let (sender, node) = self.check_sender(peer, cluster_id, (from, to));
-        let data = self.router.call_from(sender, data).await;
+        let request = request.into_inner();
+        let (sender, node) = self.check_sender(peer, &request);
+
+        let data = self.router.call_from(sender, request.data).await;
+
         let cluster_id = self.router.cluster_guard().own().number();
-        Ok(Response::new(with_store_ids(
-            &self.store_ids,
-            node,
-            Frame { data, cluster_id, ..Frame::default() },
-        )))
+        let response = Frame { data, cluster_id, ..Frame::default() };
+        Ok(Response::new(with_store_ids(&self.store_ids, node, response)))
     }
 
     type ForwardStream = BoxStream<'static, Result<CallFrame, Status>>;
@@ -456,7 +462,9 @@ impl Replication for GrpcHandler {
         &self,
         request: Request<Streaming<CallFrame>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
-        let (peer, router) = (authenticated_peer(&request)?, Arc::clone(&self.router));
+        let peer = authenticated_peer(&request)?;
+        let router = Arc::clone(&self.router);
+
         let run = move |CallFrame { data, cluster_id, .. }| {
             let cluster_id = ClusterId::from_number(cluster_id);
             // A call for a client is valid even if its node's data directory was replaced.
@@ -489,14 +497,17 @@ impl Replication for GrpcHandler {
     ) -> Result<Response<Self::TunnelStream>, Status> {
         let is_member = self.router.check_member(authenticated_peer(&request)?, ShardId::DIRECTORY);
         is_member.map_err(|error| Status::permission_denied(error.to_string()))?;
+
         let mut requests = request.into_inner();
         let opening = self.router.while_open(requests.message()).await.transpose()?.flatten();
         let opening = opening.ok_or_else(|| Status::unavailable("the tunnel was not opened"))?;
         self.check_cluster(opening.cluster_id)?;
+
         let further_relay =
             if opening.may_relay { FurtherRelay::Allowed } else { FurtherRelay::Forbidden };
         let target = self.links.connect_for_tunnel(opening.node, further_relay).await;
         let target = target.map_err(|error| Status::unavailable(error.to_string()))?;
+
         let responses = tunnel::relay(requests, target).take_until(self.router.wait_closed());
         Ok(Response::new(responses.map(Ok).boxed()))
     }

@@ -31,8 +31,16 @@ impl TermAcks {
     /// Whether `node` has answered a heartbeat of this leader and term that was sent at `since` or
     /// later. The leader itself always counts.
     fn has_acked(&self, node: u64, leader_id: TermLeader, since: Instant) -> bool {
-        let sent_at = self.sent_at.get(&node).filter(|_| self.leader_id == Some(leader_id));
-        node == leader_id.node_id || sent_at.is_some_and(|sent_at| *sent_at >= since)
+        if node == leader_id.node_id {
+            return true;
+        }
+        self.leader_id == Some(leader_id)
+            && self.sent_at.get(&node).is_some_and(|sent_at| *sent_at >= since)
+    }
+
+    fn has_majority(&self, voters: &BTreeSet<u64>, leader_id: TermLeader, since: Instant) -> bool {
+        let acked = voters.iter().filter(|node| self.has_acked(**node, leader_id, since));
+        acked.count() > voters.len() / 2
     }
 }
 
@@ -43,6 +51,7 @@ impl HeartbeatAcks {
             if acks.leader_id < Some(leader_id) {
                 *acks = TermAcks { leader_id: Some(leader_id), sent_at: BTreeMap::new() };
             }
+
             if acks.leader_id == Some(leader_id) {
                 let last = acks.sent_at.entry(node).or_insert(sent_at);
                 *last = sent_at.max(*last);
@@ -58,13 +67,13 @@ impl HeartbeatAcks {
         since: Instant,
         voters: &[BTreeSet<u64>],
     ) {
-        let is_majority = |acks: &TermAcks, voters: &BTreeSet<u64>| {
-            voters.iter().filter(|node| acks.has_acked(**node, leader_id, since)).count()
-                > voters.len() / 2
-        };
         let mut acks = self.0.subscribe();
         // Cannot fail: `self` has the sender.
-        let _ = acks.wait_for(|acks| voters.iter().all(|voters| is_majority(acks, voters))).await;
+        let _ = acks
+            .wait_for(|acks| {
+                voters.iter().all(|voters| acks.has_majority(voters, leader_id, since))
+            })
+            .await;
     }
 }
 

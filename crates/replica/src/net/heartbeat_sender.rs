@@ -5,7 +5,7 @@
 //! So the first heartbeat is a call, and the following ones use a stream until it fails or expires.
 //!
 //! Invariant: a stream is reused only after its last heartbeat was accepted. So a late response is
-//! never taken for the response to a later heartbeat.
+//! never mistaken for the response to a later heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,6 +72,7 @@ impl HeartbeatSender {
         let (body, stream) =
             outcome.unwrap_or_else(|_| Err(self.broken_error("no response to a heartbeat")))?;
         let result = read_append_result(body).map_err(|error| self.broken_error(error))?;
+
         // Raft ends a stream when it rejects a request.
         if result.is_ok() && Instant::now() < stream.expires_at {
             *self.idle_stream.lock() = Some(stream);
@@ -90,6 +91,7 @@ impl HeartbeatSender {
         {
             return Ok((body, stream));
         }
+
         let call = self.transport.call(ConnectionClass::Control, &self.address, message.join());
         let body = read_response(call.await?).map_err(|reason| self.broken_error(reason))?;
         Ok((body, self.new_stream()))
@@ -99,7 +101,9 @@ impl HeartbeatSender {
     fn new_stream(&self) -> HeartbeatStream {
         let (requests, receiver) = mpsc::unbounded_channel();
         let messages = UnboundedReceiverStream::new(receiver).boxed();
-        let (transport, address) = (Arc::clone(&self.transport), self.address.clone());
+
+        let transport = Arc::clone(&self.transport);
+        let address = self.address.clone();
         let open =
             async move { transport.stream(ConnectionClass::Control, &address, messages).await };
         let responses = open.try_flatten_stream().boxed();

@@ -88,7 +88,7 @@ pub(super) struct Link {
     pub direct_error: Mutex<String>,
     /// The probes keep finding something else, as on a link that loses many packets.
     pub is_unstable: AtomicBool,
-    /// Somebody depends on `is_broken`, although there may be no traffic.
+    /// A caller depends on `is_broken`, although there may be no traffic.
     pub was_queried: AtomicBool,
     /// Another node has asked for a tunnel, so the route should be probed.
     pub was_requested: AtomicBool,
@@ -171,13 +171,17 @@ impl Links {
     }
 
     /// Records that `node` is at `address`. This replaces a link to another node there, whose
-    /// connections expect that node's certificate. But a member keeps its address against its predecessor, which an
-    /// old configuration may still list.
+    /// connections expect that node's certificate. But the link of a member is not replaced by one to its
+    /// predecessor (a lower id), which an old configuration may still list.
     pub(super) fn register(&self, node: u64, address: &str) {
-        let holder = self.by_address.read().get(address).and_then(|link| link.node);
-        if holder.is_some_and(|it| it == node || (it > node && self.peers().contains_key(&it))) {
-            return;
+        let registered = self.by_address.read().get(address).and_then(|link| link.node);
+        if let Some(registered) = registered {
+            let is_successor = registered > node && self.peers().contains_key(&registered);
+            if registered == node || is_successor {
+                return;
+            }
         }
+
         let mut links = self.by_address.write();
         if links.get(address).is_none_or(|link| link.node != Some(node)) {
             links.insert(address.to_owned(), Link::new(Some(node), address));
@@ -188,6 +192,7 @@ impl Links {
         if let Some(link) = self.by_address.read().get(address) {
             return Arc::clone(link);
         }
+
         let mut links = self.by_address.write();
         Arc::clone(links.entry(address.to_owned()).or_insert_with(|| Link::new(None, address)))
     }
@@ -217,7 +222,8 @@ impl Links {
         if let Some(channel) = channels.get(&class) {
             return Ok(channel.clone());
         }
-        // Both own the channel.
+
+        // Weak references, because both own the channel.
         let links = Arc::downgrade(self);
         let target = Arc::downgrade(link);
         let channel = self.channel_over(link.node, &link.address, move || {
@@ -259,6 +265,7 @@ impl Links {
             (Some(tls), Some(node)) => tls.connector_for(node),
             (Some(_), None) => return Err(io::Error::other("no node is known at this address")),
         };
+
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(io::Error::other)?
             .connect_timeout(self.timers.response_timeout() * ROUND_TRIPS_TO_CONNECT)
@@ -278,6 +285,7 @@ impl Links {
         let mut routes = link.route.subscribe();
         let route = routes.borrow_and_update().clone();
         let mut rerouted = async move { drop(routes.changed().await) }.boxed();
+
         let stream = tokio::select! {
             stream = self.connect_on(link, route, further_relay) => stream?,
             () = &mut rerouted => return Err(route_change()),
@@ -295,6 +303,7 @@ impl Links {
         let Route::Relayed { node, address } = route else {
             return connect_directly(link.address.clone(), time_limit).await;
         };
+
         let relay_address = address.clone();
         let connect = move || connect_directly(relay_address.clone(), time_limit).boxed();
         let opening = TunnelFrame {
@@ -317,6 +326,7 @@ impl Links {
         if further_relay == FurtherRelay::Forbidden {
             return connect_directly(address, self.timers.response_timeout()).await;
         }
+
         self.register(node, &address);
         let link = self.to(&address);
         link.was_requested.store(true, Ordering::Relaxed);

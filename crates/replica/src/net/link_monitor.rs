@@ -15,8 +15,9 @@
 //! Invariant: a route is given up only for one that has just answered sooner. A peer that is slow on
 //! all routes keeps its connections.
 //!
-//! A change of route discards the part of a message that has arrived. So a slow transfer has a grace period without
-//! probes. The period doubles whenever a change interrupts the transfer, and so each message arrives in the end.
+//! A change of route discards the part of a message that has arrived. So a slow transfer has a grace period
+//! without probes. The period doubles whenever a change interrupts the transfer, and so each message arrives
+//! in the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -29,6 +30,7 @@ use futures::future::{BoxFuture, MaybeDone, join, maybe_done};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::time::{Instant, timeout};
+use tonic::Status;
 use tonic::transport::Channel;
 
 use super::link::{FurtherRelay, KEEP_ALIVE, Link, Links, ROUND_TRIPS_TO_CONNECT, Route, Traffic};
@@ -62,7 +64,7 @@ const FORGET_AFTER: Duration = Duration::from_secs(30);
 struct Backlog {
     requests_at_last_tick: i64,
     responses_at_last_tick: i64,
-    /// The unanswered requests that are no news.
+    /// The number of unanswered requests that was already noticed.
     known: i64,
 }
 
@@ -70,9 +72,12 @@ impl Backlog {
     /// Call this once in each tick. Returns whether a further request has waited for a whole tick,
     /// and no other was answered in it. A peer that is only overloaded still answers some.
     fn has_grown(&mut self, requests: i64, responses: i64) -> bool {
-        let overdue = std::mem::replace(&mut self.requests_at_last_tick, requests) - responses;
-        let is_silent = std::mem::replace(&mut self.responses_at_last_tick, responses) == responses;
+        let overdue = self.requests_at_last_tick - responses;
+        let is_silent = self.responses_at_last_tick == responses;
         let has_grown = is_silent && overdue > self.known;
+
+        self.requests_at_last_tick = requests;
+        self.responses_at_last_tick = responses;
         self.known = if has_grown { overdue } else { self.known.min(requests - responses) };
         has_grown
     }
@@ -104,8 +109,19 @@ struct Finding {
     link: Arc<Link>,
     /// `None` if no route works.
     route: Option<Route>,
-    /// It is known only for a relayed link.
+    /// Whether the direct route has answered. It is probed separately only for a relayed link.
     is_direct_working: bool,
+}
+
+/// Why a probe has failed.
+#[derive(Debug, thiserror::Error)]
+enum ProbeError {
+    #[error("no connection")]
+    NoConnection,
+    #[error("no answer")]
+    NoAnswer,
+    #[error("{}", .0.message())]
+    Failed(Box<Status>),
 }
 
 fn is_recent(time: Option<Instant>, limit: Duration) -> bool {
@@ -140,9 +156,11 @@ impl Watched {
             is_used |= requests != backlog.requests_at_last_tick;
             self.is_suspect |= backlog.has_grown(requests, responses);
         }
+
         if is_used {
             self.used_at = Some(Instant::now());
         }
+
         if self.link.has_slow_progress.swap(false, Ordering::Relaxed) {
             if !is_recent(self.progressed_at, FORGET_AFTER) {
                 self.begin_grace(MIN_TRANSFER_GRACE);
@@ -150,6 +168,7 @@ impl Watched {
             self.progressed_at = Some(Instant::now());
             self.used_at = self.progressed_at;
         }
+
         if self.link.was_requested.swap(false, Ordering::Relaxed) {
             self.requested_at = Some(Instant::now());
             self.is_suspect = true;
@@ -161,6 +180,7 @@ impl Watched {
         self.observe_traffic();
         let is_unstable = is_recent(self.changed_at[0], UNSTABLE_PERIOD);
         self.link.is_unstable.store(is_unstable, Ordering::Relaxed);
+
         if self.is_probing || is_recent(self.probed_at, PROBE_INTERVAL) {
             return None;
         }
@@ -168,14 +188,18 @@ impl Watched {
             self.keep_route();
             return None;
         }
+
         if !self.is_needed() {
             self.link.is_broken.store(false, Ordering::Relaxed);
             self.set_route(Route::Direct);
             return None;
         }
-        if !std::mem::take(&mut self.is_suspect) && self.link.fault().is_none() {
+
+        let is_suspect = std::mem::take(&mut self.is_suspect);
+        if !is_suspect && self.link.fault().is_none() {
             return None;
         }
+
         self.is_probing = true;
         self.probed_at = Some(Instant::now());
         // Otherwise the nodes would ask each other about a dead one for ever.
@@ -227,6 +251,7 @@ impl Watched {
         self.direct_successes =
             if finding.is_direct_working { self.direct_successes + 1 } else { 0 };
         let was_broken = self.link.is_broken.swap(finding.route.is_none(), Ordering::Relaxed);
+
         let node = self.link.address.as_str();
         match finding.route {
             None if !was_broken => {
@@ -236,8 +261,13 @@ impl Watched {
             Some(_) if was_broken => tracing::info!(node, "a node can be reached again"),
             _ => {}
         }
-        let route = finding.route.filter(|_| self.direct_successes < DIRECT_PROBES_TO_RETURN);
-        self.set_route(route.unwrap_or_default());
+
+        let route = match finding.route {
+            Some(route) if self.direct_successes < DIRECT_PROBES_TO_RETURN => route,
+            _ => Route::Direct,
+        };
+        self.set_route(route);
+
         if self.link.fault() != former_fault {
             self.changed_at[0] = Some(Instant::now());
             self.changed_at.rotate_left(1);
@@ -248,6 +278,7 @@ impl Watched {
         if *self.link.route.borrow() == route {
             return;
         }
+
         let node = self.link.address.as_str();
         match route {
             Route::Direct => tracing::info!(node, "connecting to a node directly again"),
@@ -268,6 +299,7 @@ pub(crate) async fn monitor_links(
     let mut watched: BTreeMap<String, Watched> = BTreeMap::new();
     let mut probes: FuturesUnordered<BoxFuture<'static, Finding>> = FuturesUnordered::new();
     let mut cleaned_at = Instant::now();
+
     loop {
         tokio::select! {
             () = ticker.tick() => {}
@@ -279,19 +311,22 @@ pub(crate) async fn monitor_links(
                 continue;
             }
         }
+
         let Some(links) = links.upgrade() else { return };
         for link in links.all().into_iter().filter(|link| link.node.is_some()) {
             if watched.get(&link.address).is_none_or(|state| !Arc::ptr_eq(&state.link, &link)) {
                 watched.insert(link.address.clone(), Watched::new(link));
             }
         }
+
         for state in watched.values_mut() {
             if let Some(further_relay) = state.next_probe() {
                 let link = Arc::clone(&state.link);
-                probes
-                    .push(Prober { links: Arc::clone(&links), link, further_relay }.run().boxed());
+                let prober = Prober { links: Arc::clone(&links), link, further_relay };
+                probes.push(prober.run().boxed());
             }
         }
+
         if cleaned_at.elapsed() >= FORGET_AFTER {
             remove_departed(&links, &mut watched, &list_members());
             cleaned_at = Instant::now();
@@ -324,6 +359,7 @@ impl Prober {
         let direct = async {
             is_relayed && timeout(PROBE_INTERVAL, self.probe(Route::Direct)).await == Ok(true)
         };
+
         let (route, is_direct_working) = join(self.find_usable_route(current), direct).await;
         Finding { link: self.link, route, is_direct_working }
     }
@@ -333,6 +369,7 @@ impl Prober {
         let open = self.link.channels.lock().get(&ConnectionClass::ForwardedCall).cloned();
         let mut fallback = pin!(maybe_done(self.probe_channel(open, PROBE_TIMEOUT_FACTOR)));
         let mut search = pin!(self.find_route(current.clone()));
+
         let found = tokio::select! {
             biased;
             found = &mut search => found,
@@ -341,25 +378,28 @@ impl Prober {
         if found.is_some() {
             return found;
         }
+
         fallback.as_mut().await;
-        matches!(*fallback, MaybeDone::Done(Ok(()))).then_some(current)
+        if matches!(*fallback, MaybeDone::Done(Ok(()))) { Some(current) } else { None }
     }
 
     /// The `current` route has a head start, and some more time after another one has answered.
     async fn find_route(&self, current: Route) -> Option<Route> {
         let head_start = self.links.timers.response_timeout() / 2;
         let mut incumbent = pin!(maybe_done(self.probe(current.clone())));
-        let has_answered = |probe: &MaybeDone<_>| matches!(probe, MaybeDone::Done(true));
+
         // The result is read from `incumbent`.
         let _ = timeout(head_start, &mut incumbent).await;
         if has_answered(&incumbent) {
             return Some(current);
         }
+
         let other = tokio::select! {
             biased;
             true = async { incumbent.as_mut().await; has_answered(&incumbent) } => None,
             other = self.find_other_route(&current) => other,
         };
+
         if other.is_some() {
             let _ = timeout(head_start / 2, &mut incumbent).await;
         } else {
@@ -375,10 +415,14 @@ impl Prober {
         peers.sort_by_cached_key(|_| rng::random_u64());
         let relays = peers.into_iter().map(|(node, address)| Route::Relayed { node, address });
         let routes = [Route::Direct].into_iter().chain(relays.take(MAX_RELAYS));
+
         let mut probes = FuturesUnordered::new();
         for route in routes.filter(|route| route != current) {
-            probes.push(async move { self.probe(route.clone()).await.then_some(route) });
+            probes.push(
+                async move { if self.probe(route.clone()).await { Some(route) } else { None } },
+            );
         }
+
         while let Some(result) = probes.next().await {
             if result.is_some() {
                 return result;
@@ -387,8 +431,9 @@ impl Prober {
         None
     }
 
-    /// Whether a node of this cluster answers on a new connection. A relay between continents takes
-    /// longer than a dead peer may stay unnoticed, so it gets that time once the link has a fault.
+    /// Whether a node of this cluster answers on a new connection. Connecting through a relay on another
+    /// continent takes longer than a dead peer may stay unnoticed, so it gets that long only once the link has a
+    /// fault.
     fn probe(&self, route: Route) -> BoxFuture<'static, bool> {
         let is_patient = route != Route::Direct && self.link.fault().is_some();
         let factor = if is_patient { ROUND_TRIPS_TO_CONNECT } else { PROBE_TIMEOUT_FACTOR };
@@ -400,7 +445,7 @@ impl Prober {
         Box::pin(async move {
             let Err(error) = probe.await else { return true };
             if is_direct {
-                *link.direct_error.lock() = error;
+                *link.direct_error.lock() = error.to_string();
             }
             false
         })
@@ -410,16 +455,25 @@ impl Prober {
         &self,
         channel: Option<Channel>,
         timeout_factor: u32,
-    ) -> BoxFuture<'static, Result<(), String>> {
+    ) -> BoxFuture<'static, Result<(), ProbeError>> {
         let cluster_id = self.links.cluster_guard.own().number();
         let frame = Frame { data: Bytes::from_static(&PROBE), cluster_id, ..Frame::default() };
         let time_limit = self.links.timers.response_timeout() * timeout_factor;
+
         Box::pin(async move {
-            let mut client = ReplicationClient::new(channel.ok_or("no connection")?);
-            let answer = timeout(time_limit, client.probe(frame)).await.map_err(|_| "no answer")?;
-            answer.map(drop).map_err(|status| status.message().to_owned())
+            let mut client = ReplicationClient::new(channel.ok_or(ProbeError::NoConnection)?);
+            match timeout(time_limit, client.probe(frame)).await {
+                Ok(Ok(_)) => Ok(()),
+                Ok(Err(status)) => Err(ProbeError::Failed(Box::new(status))),
+                Err(_) => Err(ProbeError::NoAnswer),
+            }
         })
     }
+}
+
+/// Whether a probe has ended, and was answered.
+fn has_answered(probe: &MaybeDone<BoxFuture<'static, bool>>) -> bool {
+    matches!(probe, MaybeDone::Done(true))
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ pub(crate) struct MembershipInfo {
     /// The leader's term.
     pub term: u64,
     pub leader: Option<u64>,
-    /// The member knows this leader, and cannot serve calls all the same.
+    /// The member knows this leader, but still cannot serve calls.
     pub is_failing: bool,
 }
 
@@ -39,10 +39,13 @@ impl MembershipInfo {
         if other.membership.log_id() > self.membership.log_id() {
             self.membership = other.membership;
         }
+
         if other.leader.is_some() && other.term >= self.term {
-            let is_known = (self.term, self.leader) == (other.term, other.leader);
+            // A leader counts as failing only if all reports about it say so.
+            let is_known = self.term == other.term && self.leader == other.leader;
             self.is_failing = other.is_failing && (self.is_failing || !is_known);
-            (self.term, self.leader) = (other.term, other.leader);
+            self.term = other.term;
+            self.leader = other.leader;
         }
     }
 }
@@ -57,7 +60,11 @@ impl Layout for MembershipInfo {
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
         let membership = codec::read_stored_membership(input)?;
-        let (term, leader) = (input.u64()?, Some(input.u64()?).filter(|leader| *leader > 0));
+        let term = input.u64()?;
+        let leader = match input.u64()? {
+            0 => None,
+            leader => Some(leader),
+        };
         Ok(Self { membership, term, leader, is_failing: input.bool()? })
     }
 }

@@ -137,22 +137,31 @@ pub(crate) enum Request {
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct Hello {
     /// The shard has a membership, on this node or on others.
+    #[bilrost(1)]
     pub is_initialized: bool,
     /// The sender of the request is a voter.
+    #[bilrost(2)]
     pub is_voter: bool,
     /// The responding node must not be made the leader, for example because it is drained.
+    #[bilrost(3)]
     pub declines_leadership: bool,
     /// The highest index that the sender of the request has acknowledged. Only a leader sets it.
+    #[bilrost(4)]
     pub acknowledged: Option<u64>,
     /// The highest supported feature level.
+    #[bilrost(5)]
     pub max_feature_level: FeatureLevel,
     /// The last applied index.
+    #[bilrost(6)]
     pub applied: u64,
     /// The responding node's cluster id.
+    #[bilrost(7)]
     pub cluster_id: ClusterId,
     /// The responding node's zone.
+    #[bilrost(8)]
     pub zone: String,
     /// The responding node's rows wait for a copy from another one.
+    #[bilrost(9)]
     pub is_damaged: bool,
 }
 
@@ -180,13 +189,19 @@ tercet_machine::layout!(enum LeaderHealth {
 /// The response to [`Request::Health`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct PeerHealth {
+    #[bilrost(1)]
     pub disk: DiskHealth,
+    #[bilrost(2)]
     pub declines_leadership: bool,
+    #[bilrost(3)]
     pub is_halted: bool,
+    #[bilrost(4)]
     pub term: u64,
     /// The leader, if the responding node is in contact with it.
+    #[bilrost(5)]
     pub leader: Option<u64>,
     /// The responding node has no reliable route to the leader of `term`.
+    #[bilrost(6)]
     pub cannot_reach_leader: bool,
 }
 
@@ -236,6 +251,7 @@ impl Request {
         let out = &mut writer.out;
         out.u8(FORMAT_VERSION);
         out.u32(shard.0);
+
         match self {
             Self::Vote(vote) => write_vote_request(out, kind::VOTE, vote),
             Self::PreVote(vote) => write_vote_request(out, kind::PRE_VOTE, vote),
@@ -316,24 +332,27 @@ impl Request {
                 out.bytes(payload);
             }
         }
+
         writer.finish()
     }
 
     /// An upper bound of the bytes that encoding copies. Large entries are not copied.
     fn size_hint(&self) -> usize {
-        MESSAGE_HEAD_BYTES
-            + match self {
-                Self::Append(append) => {
-                    let copied = |entry| {
+        let payload_bytes = match self {
+            Self::Append(append) => {
+                let entries = append.entries.iter();
+                entries
+                    .map(|entry| {
                         VectoredWriter::copied(codec::payload_bytes(entry)) + ENTRY_HEAD_BYTES
-                    };
-                    append.entries.iter().map(copied).sum()
-                }
-                Self::SnapshotChunk { chunk, .. } => chunk.len(),
-                Self::Propose { command, .. } => command.len(),
-                Self::ForwardedCall { payload, .. } => payload.len(),
-                _ => 0,
+                    })
+                    .sum()
             }
+            Self::SnapshotChunk { chunk, .. } => chunk.len(),
+            Self::Propose { command, .. } => command.len(),
+            Self::ForwardedCall { payload, .. } => payload.len(),
+            _ => 0,
+        };
+        MESSAGE_HEAD_BYTES + payload_bytes
     }
 
     pub(crate) fn decode(bytes: Bytes) -> Result<(ShardId, Self), DecodeError> {
@@ -342,25 +361,26 @@ impl Request {
         if version != FORMAT_VERSION {
             return Err(DecodeError::Unknown { what: "format version", tag: version });
         }
+
         let shard = ShardId(input.u32()?);
         let request = match input.u8()? {
             kind::VOTE => Self::Vote(read_vote_request(&mut input)?),
             kind::PRE_VOTE => Self::PreVote(read_vote_request(&mut input)?),
             kind::TRANSFER_LEADER => {
-                let (from, to) = (codec::read_vote(&mut input)?, input.u64()?);
-                Self::TransferLeader(TransferLeaderRequest::new(
-                    from,
-                    to,
-                    codec::read_optional_log_id(&mut input)?,
-                ))
+                let from = codec::read_vote(&mut input)?;
+                let to = input.u64()?;
+                let last_log_id = codec::read_optional_log_id(&mut input)?;
+                Self::TransferLeader(TransferLeaderRequest::new(from, to, last_log_id))
             }
             kind::APPEND => Self::Append(read_append(&mut input)?),
             kind::SNAPSHOT_OFFER => {
                 Self::SnapshotOffer { id: input.u64()?, files: read_files(&mut input)? }
             }
             kind::SNAPSHOT_CHUNK => {
-                let (id, name, offset, checksum) =
-                    (input.u64()?, input.str()?, input.u64()?, input.u32()?);
+                let id = input.u64()?;
+                let name = input.str()?;
+                let offset = input.u64()?;
+                let checksum = input.u32()?;
                 let chunk = input.bytes()?;
                 if crc32fast::hash(&chunk) != checksum {
                     return Err(DecodeError::Invalid("checksum of a snapshot chunk"));
@@ -372,12 +392,13 @@ impl Request {
                 vote: codec::read_vote(&mut input)?,
                 meta: codec::read_snapshot_meta(&mut input)?,
             },
-            kind::PROPOSE => {
-                let level = FeatureLevel(input.u32()?);
-                let request = RequestId::decode(&mut input)?;
-                let (urgency, is_system) = (Urgency::decode(&mut input)?, input.bool()?);
-                Self::Propose { level, request, urgency, is_system, command: input.bytes()? }
-            }
+            kind::PROPOSE => Self::Propose {
+                level: FeatureLevel(input.u32()?),
+                request: RequestId::decode(&mut input)?,
+                urgency: Urgency::decode(&mut input)?,
+                is_system: input.bool()?,
+                command: input.bytes()?,
+            },
             kind::HELLO => Self::Hello { node: input.u64()? },
             kind::READ_INDEX => Self::ReadIndex,
             kind::VERIFY_COPY => Self::VerifyCopy,
@@ -397,6 +418,7 @@ impl Request {
             },
             tag => return Err(DecodeError::Unknown { what: "protocol message", tag }),
         };
+
         input.end()?;
         Ok((shard, request))
     }
@@ -423,6 +445,7 @@ fn write_append(writer: &mut VectoredWriter, append: &AppendEntriesRequest<Confi
     codec::write_optional_log_id(out, append.prev_log_id.as_ref());
     codec::write_optional_log_id(out, append.leader_commit.as_ref());
     out.len(append.entries.len());
+
     for entry in &append.entries {
         let frame = codec::Frame::of(entry);
         writer.out.len(frame.len());
@@ -435,6 +458,7 @@ fn read_append(input: &mut Reader) -> Result<AppendEntriesRequest<Config>, Decod
     let vote = codec::read_vote(input)?;
     let prev_log_id = codec::read_optional_log_id(input)?;
     let leader_commit = codec::read_optional_log_id(input)?;
+
     let mut entries = Vec::new();
     for _ in 0..input.count(MAX_APPEND_ENTRIES)? {
         entries.push(codec::read_entry(&input.bytes()?)?);
@@ -460,8 +484,10 @@ pub(crate) fn write_vote_response(response: &VoteResponse<Config>) -> Bytes {
 
 pub(crate) fn read_vote_response(body: Bytes) -> Result<VoteResponse<Config>, DecodeError> {
     let mut input = Reader::new(body);
-    let (vote, is_granted) = (codec::read_vote(&mut input)?, input.bool()?);
-    Ok(VoteResponse::new(vote, codec::read_optional_log_id(&mut input)?, is_granted))
+    let vote = codec::read_vote(&mut input)?;
+    let is_granted = input.bool()?;
+    let last_log_id = codec::read_optional_log_id(&mut input)?;
+    Ok(VoteResponse::new(vote, last_log_id, is_granted))
 }
 
 /// A follower's response to one append request.
@@ -521,25 +547,63 @@ pub(crate) fn read_install_response(body: Bytes) -> Result<Vote, DecodeError> {
     codec::read_vote(&mut Reader::new(body))
 }
 
+/// The first byte of a response. After an error, the rest is the error's text.
+#[derive(Clone, Copy)]
+enum ResponseStatus {
+    Success = 0,
+    Failure = 1,
+    NotOpen = 2,
+}
+
 /// Encodes a response.
 pub(crate) fn write_response(response: Result<Bytes, impl Display>) -> Bytes {
-    let (status, body) = match response {
-        Ok(body) => (0, body),
-        Err(error) => (1, Bytes::from(error.to_string())),
-    };
+    match response {
+        Ok(body) => write_with_status(ResponseStatus::Success, &body),
+        Err(error) => write_with_status(ResponseStatus::Failure, error.to_string().as_bytes()),
+    }
+}
+
+/// Encodes the response that is decoded as [`ResponseError::NotOpen`].
+pub(crate) fn write_not_open_response(text: &str) -> Bytes {
+    write_with_status(ResponseStatus::NotOpen, text.as_bytes())
+}
+
+fn write_with_status(status: ResponseStatus, body: &[u8]) -> Bytes {
     let mut out = Writer::with_capacity(1 + body.len());
-    out.u8(status);
-    out.raw(&body);
+    out.u8(status as u8);
+    out.raw(body);
     out.finish()
 }
 
-/// Decodes a response: its body, or the error text.
-pub(crate) fn read_response(response: Bytes) -> Result<Bytes, String> {
+/// Why a response has no body.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ResponseError {
+    /// The response is malformed.
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+    /// The peer has no open replica of the shard.
+    #[error("{0}")]
+    NotOpen(String),
+    /// The peer has answered with another error. Only its text crosses the network.
+    #[error("{0}")]
+    Remote(String),
+}
+
+/// Decodes a response, and returns its body.
+pub(crate) fn read_response(response: Bytes) -> Result<Bytes, ResponseError> {
     let mut input = Reader::new(response);
-    let status = input.u8().map_err(|error| error.to_string())?;
-    let left = input.left();
-    let body = input.raw(left).map_err(|error| error.to_string())?;
-    if status == 0 { Ok(body) } else { Err(String::from_utf8_lossy(&body).into_owned()) }
+    let status = input.u8()?;
+    let body = input.raw(input.left())?;
+
+    if status == ResponseStatus::Success as u8 {
+        return Ok(body);
+    }
+
+    let text = String::from_utf8_lossy(&body).into_owned();
+    if status == ResponseStatus::NotOpen as u8 {
+        return Err(ResponseError::NotOpen(text));
+    }
+    Err(ResponseError::Remote(text))
 }
 
 #[cfg(test)]
@@ -707,6 +771,13 @@ mod tests {
             (progress, write_snapshot_progress(&offsets), format!("{EIGHT} {NINE}")),
             (installed, write_install_response(&receiver_vote), VOTE.to_owned()),
         ]
+    }
+
+    #[test]
+    fn a_shard_that_is_not_open_has_its_own_status() {
+        let encoded = write_not_open_response("no");
+        assert_eq!(encoded, Bytes::from_static(b"\x02no"));
+        assert_eq!(read_response(encoded), Err(ResponseError::NotOpen("no".to_owned())));
     }
 
     /// `MembershipInfo` has a golden test in its own module.

@@ -35,15 +35,17 @@ pub(crate) use link::Links;
 pub(crate) use link_monitor::monitor_links;
 pub(crate) use membership_info::MembershipInfo;
 pub(crate) use message::{
-    AppendResult, Hello, LeaderHealth, PeerHealth, ProposeResponse, Request, read_response,
-    write_append_result, write_install_response, write_vote_response,
+    AppendResult, Hello, LeaderHealth, PeerHealth, ProposeResponse, Request, ResponseError,
+    read_response, write_append_result, write_install_response, write_vote_response,
 };
 pub(crate) use peer::Peers;
 pub(crate) use peer_identity::PeerIdentity;
 pub use router::ForwardedCallHandler;
 pub(crate) use router::{ShardRouter, ShardRpc};
 pub use service::ReplicationService;
-pub(crate) use snapshot::{IncomingSnapshot, OfferDecision, SnapshotRecipient, send_snapshot};
+pub(crate) use snapshot::{
+    IncomingSnapshot, OfferDecision, SnapshotRecipient, TransferKey, send_snapshot,
+};
 #[cfg(feature = "simulation")]
 pub(crate) use transport::ResponseStream;
 pub(crate) use transport::call;

@@ -23,7 +23,7 @@ use super::transport::TransportError;
 use super::wire::CallFrame;
 use crate::limits::MAX_FORWARDED_CALLS;
 
-/// A burst takes no more frames at this size. Later calls stay unsent, and can still be forgotten.
+/// A burst (the frames of one write) is full at this size. Later calls stay unsent, and can still be forgotten.
 const MAX_BURST_BYTES: usize = 256 * 1024;
 
 type Responder = oneshot::Sender<Result<Bytes, TransportError>>;
@@ -71,8 +71,10 @@ impl Multiplexer {
         F: Future<Output = Result<R, Status>> + Send + 'static,
     {
         let calls = Arc::new(Calls { address: address.to_owned(), state: Mutex::default() });
-        let (writer, reader) = (Arc::clone(&calls), Arc::clone(&calls));
+        let writer = Arc::clone(&calls);
+        let reader = Arc::clone(&calls);
         let opened = open(in_bursts(stream::poll_fn(move |cx| writer.poll_request(cx))).boxed());
+
         let task = tercet_runtime::spawn(async move {
             let read = async {
                 let mut responses = opened.await?;
@@ -112,6 +114,7 @@ impl Calls {
             if let Some(reason) = &state.end {
                 return Err(self.unreachable(reason));
             }
+
             state.last_id += 1;
             let id = state.last_id;
             let frame = CallFrame { id, data, cluster_id, is_cancelled: false };
@@ -119,6 +122,7 @@ impl Calls {
             state.wake_writer();
             PendingCall { calls: self, id }
         };
+
         let response = response.await;
         // The call is in neither map any more.
         std::mem::forget(pending);
@@ -130,9 +134,11 @@ impl Calls {
         if state.end.is_some() {
             return Poll::Ready(None);
         }
+
         if let Some(id) = state.cancelled.pop() {
             return Poll::Ready(Some(CallFrame { id, is_cancelled: true, ..CallFrame::default() }));
         }
+
         let Some((id, (frame, responder))) = state.unsent.pop_first() else {
             state.writer = Some(context.waker().clone());
             return Poll::Pending;
@@ -141,7 +147,8 @@ impl Calls {
         Poll::Ready(Some(frame))
     }
 
-    fn respond(&self, CallFrame { id, data, .. }: CallFrame) {
+    fn respond(&self, response: CallFrame) {
+        let CallFrame { id, data, .. } = response;
         let responder = self.state.lock().sent.remove(&id);
         if let Some(responder) = responder {
             // The caller may be going away.
@@ -153,6 +160,7 @@ impl Calls {
     fn end(&self, reason: &str) {
         let mut state = self.state.lock();
         state.end.get_or_insert_with(|| reason.to_owned());
+
         for (_, responder) in std::mem::take(&mut state.unsent).into_values() {
             let _ = responder.send(Err(self.unreachable(reason)));
         }
@@ -198,9 +206,12 @@ pub(super) fn serve<F: Future<Output = Bytes> + Send + 'static>(
     run: impl Fn(CallFrame) -> F + Send,
     closed: impl Future<Output = ()> + Send,
 ) -> impl Stream<Item = CallFrame> + Send {
+    let mut closed = Box::pin(closed);
     // A stream is opened for a call, which is answered even if `closed` has completed before.
-    let (mut closed, mut has_request) = (Box::pin(closed), false);
-    let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<u64, AbortHandle>::new());
+    let mut has_request = false;
+    let mut tasks = JoinSet::new();
+    let mut running = BTreeMap::<u64, AbortHandle>::new();
+
     in_bursts(stream::poll_fn(move |context| {
         loop {
             match tasks.poll_join_next(context) {
@@ -213,6 +224,7 @@ pub(super) fn serve<F: Future<Output = Bytes> + Send + 'static>(
                 Poll::Pending if tasks.len() >= MAX_FORWARDED_CALLS => return Poll::Pending,
                 Poll::Ready(None) | Poll::Pending => {}
             }
+
             let request = match requests.poll_next_unpin(context) {
                 Poll::Ready(Some(Ok(request))) => request,
                 Poll::Ready(_) => return Poll::Ready(None),
@@ -221,6 +233,7 @@ pub(super) fn serve<F: Future<Output = Bytes> + Send + 'static>(
                 }
                 Poll::Pending => return Poll::Pending,
             };
+
             has_request = true;
             let id = request.id;
             if !request.is_cancelled {
@@ -239,7 +252,9 @@ fn in_bursts(
 ) -> impl Stream<Item = CallFrame> + Send {
     let bursts = stream::unfold(frames.fuse(), async |mut frames| {
         let first = frames.next().await?;
-        let (mut bytes, mut burst) = (first.data.len(), vec![first]);
+        let mut bytes = first.data.len();
+        let mut burst = vec![first];
+
         yield_now().await;
         while bytes < MAX_BURST_BYTES
             && let Some(Some(frame)) = frames.next().now_or_never()

@@ -128,9 +128,12 @@ impl Peer {
         &self,
         heartbeat: AppendEntriesRequest<Config>,
     ) -> Result<StreamAppendResult<Config>, RPCError<Config>> {
-        let (leader_id, sent) = (heartbeat.vote.leader_id, Instant::now());
+        let leader_id = heartbeat.vote.leader_id;
+        let sent = Instant::now();
+        let node = self.node;
         let heartbeat_sender = Arc::clone(&self.heartbeat_sender);
-        let (heartbeat_acks, node) = (Arc::clone(&self.heartbeat_acks), self.node);
+        let heartbeat_acks = Arc::clone(&self.heartbeat_acks);
+
         let task = tercet_runtime::spawn(async move {
             let response =
                 heartbeat_sender.send(heartbeat).await.map_err(|error| rpc_error(&error))?;
@@ -143,6 +146,17 @@ impl Peer {
     }
 }
 
+/// Decodes a response on an append stream, and checks it with [`check_purge_limit`].
+fn read_append_response(
+    response: Result<Bytes, TransportError>,
+    purge_limit: u64,
+) -> Result<AppendResult, RPCError<Config>> {
+    let response = response.map_err(|error| rpc_error(&error))?;
+    let body = read_response(response).map_err(|error| network_error(error.to_string()))?;
+    let result = read_append_result(body).map_err(bad_response)?;
+    check_purge_limit(result, purge_limit)
+}
+
 /// Fails for a follower that is behind `purge_limit`, which ends its append stream. Raft then
 /// purges the log and sends the follower a snapshot.
 fn check_purge_limit(
@@ -151,10 +165,9 @@ fn check_purge_limit(
 ) -> Result<AppendResult, RPCError<Config>> {
     let is_too_far_behind = matches!(&response, Ok(Some(matched)) if matched.index < purge_limit);
     if is_too_far_behind {
-        Err(network_error("the follower is too far behind".to_owned()))
-    } else {
-        Ok(response)
+        return Err(network_error("the follower is too far behind".to_owned()));
     }
+    Ok(response)
 }
 
 /// Whether a request is empty although committed entries follow its position. openraft makes such
@@ -181,12 +194,11 @@ impl RaftNetworkV2<Config> for Peer {
     ) -> Result<AppendEntriesResponse<Config>, RPCError<Config>> {
         let input = futures::stream::iter([rpc]);
         let mut responses = self.stream_append(input, option).await?;
-        let no_answer = || {
-            RPCError::Network(NetworkError::from_string(
-                "the append stream ended without an answer",
-            ))
+
+        let Some(response) = responses.next().await else {
+            return Err(network_error("the append stream ended without an answer".to_owned()));
         };
-        responses.next().await.ok_or_else(no_answer)?.map(AppendEntriesResponse::from)
+        response.map(AppendEntriesResponse::from)
     }
 
     fn stream_append<'s, S>(
@@ -203,12 +215,11 @@ impl RaftNetworkV2<Config> for Peer {
     where
         S: Stream<Item = AppendEntriesRequest<Config>> + OptionalSend + Unpin + 'static,
     {
-        let (shard, last_index, throttle) = (
-            self.shard,
-            Arc::clone(&self.last_index),
-            StreamThrottle::new(Arc::clone(&self.catch_up)),
-        );
+        let shard = self.shard;
+        let last_index = Arc::clone(&self.last_index);
+        let throttle = StreamThrottle::new(Arc::clone(&self.catch_up));
         let purge_limit = Arc::clone(&self.purge_limit);
+
         Box::pin(async move {
             // The stream is opened only after the first request has arrived. openraft's backoff
             // delays that request, so opening earlier would reconnect to a dead peer in a busy
@@ -216,11 +227,13 @@ impl RaftNetworkV2<Config> for Peer {
             // polled after that.
             let mut input = input.fuse();
             let first = input.next().await;
+
             // openraft sends only heartbeats to a peer of the class `Control`, one per stream.
             if let (ConnectionClass::Control, Some(heartbeat)) = (self.class, &first) {
                 let response = self.send_heartbeat(heartbeat.clone()).await?;
                 return Ok(futures::stream::iter([Ok(response)]).boxed());
             }
+
             // The purge limit applies only to streams that start with entries. A follower that is
             // receiving a snapshot still gets commit notifications, which must not fail.
             let has_entries = first.as_ref().is_some_and(|first| !first.entries.is_empty());
@@ -228,8 +241,8 @@ impl RaftNetworkV2<Config> for Peer {
             let later = input.take_while(|append| ready(!lacks_purged_entries(append)));
             let requests = coalesce_commits(futures::stream::iter(first).chain(later));
             let throttled = requests.scan(throttle, move |throttle, append| {
-                let due = throttle
-                    .due(append_info(&append, last_index.load(Ordering::Relaxed)), Instant::now());
+                let info = append_info(&append, last_index.load(Ordering::Relaxed));
+                let due = throttle.due(info, Instant::now());
                 async move {
                     // Most requests are due at once, and need no timer.
                     if due > Instant::now() {
@@ -238,20 +251,17 @@ impl RaftNetworkV2<Config> for Peer {
                     Some(append)
                 }
             });
+
             let messages =
                 throttled.map(move |append| Request::Append(append).encode_vectored(shard)).boxed();
             let opened = self.transport.stream(self.class, &self.address, messages);
             let responses = opened.await.map_err(|error| rpc_error(&error))?;
-            let read = move |response: Result<Bytes, TransportError>| {
-                let body = read_response(response.map_err(|error| rpc_error(&error))?)
-                    .map_err(network_error)?;
-                let response = read_append_result(body).map_err(bad_response)?;
-                check_purge_limit(
-                    response,
-                    if has_entries { purge_limit.load(Ordering::Relaxed) } else { 0 },
-                )
-            };
-            Ok(responses.map(read).boxed())
+
+            let results = responses.map(move |response| {
+                let purge_limit = if has_entries { purge_limit.load(Ordering::Relaxed) } else { 0 };
+                read_append_response(response, purge_limit)
+            });
+            Ok(results.boxed())
         })
     }
 

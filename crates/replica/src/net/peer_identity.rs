@@ -38,6 +38,7 @@ impl PeerIdentity {
         if node == claimed {
             return Ok(());
         }
+
         tracing::warn!(node, claimed, "refused a message in the name of another node");
         Err(ShardError::WrongSender { node, claimed })
     }

@@ -20,7 +20,10 @@ use tercet_machine::{FORMAT_VERSION, Layout as _, ShardId};
 use tokio::sync::{broadcast, watch};
 use tokio::time::sleep;
 
-use super::message::{AppendResult, ProposeResponse, Request, write_append_result, write_response};
+use super::message::{
+    AppendResult, ProposeResponse, Request, write_append_result, write_not_open_response,
+    write_response,
+};
 use super::peer_identity::PeerIdentity;
 use crate::cluster_id::{ClusterGuard, ClusterId};
 use crate::cluster_level::ClusterLevel;
@@ -111,11 +114,15 @@ impl ShardRouter {
     /// has none either, the nodes of the configuration count as members.
     pub(crate) fn is_member(&self, node: u64, shard: ShardId) -> bool {
         let shards = self.shards.read();
-        let membership = |id| shards.get(&id).map(|shard| shard.has_member(node));
-        shards.values().any(|shard| shard.has_member(node) == Some(true))
-            || (self.seed_nodes.contains(&node)
-                && membership(shard) == Some(None)
-                && membership(ShardId::DIRECTORY).flatten().is_none())
+        if shards.values().any(|shard| shard.has_member(node) == Some(true)) {
+            return true;
+        }
+
+        self.seed_nodes.contains(&node)
+            && shards.get(&shard).is_some_and(|shard| shard.has_member(node).is_none())
+            && shards
+                .get(&ShardId::DIRECTORY)
+                .is_none_or(|directory| directory.has_member(node).is_none())
     }
 
     pub(super) fn check_member(
@@ -223,7 +230,7 @@ impl ShardRouter {
     /// Handles one message. After an error the request may still have had an effect.
     pub(crate) async fn call_from(&self, sender: Sender, message: Bytes) -> Bytes {
         let response = self.while_open(self.handle(sender, message)).await;
-        write_response(response.unwrap_or_else(|| Err(ShardError::Stopping)))
+        write_shard_response(response.unwrap_or_else(|| Err(ShardError::Stopping)))
     }
 
     /// Decodes the first message of a call or a stream.
@@ -232,9 +239,11 @@ impl ShardRouter {
         sender: Sender,
         message: Bytes,
     ) -> Result<(ShardId, Request), ShardError> {
-        let Some(version) = message.first().copied().filter(|it| *it != FORMAT_VERSION) else {
-            return Ok(Request::decode(message)?);
+        let version = match message.first() {
+            Some(&version) if version != FORMAT_VERSION => version,
+            _ => return Ok(Request::decode(message)?),
         };
+
         let error = ShardError::OtherFormatVersion(version);
         if !self.has_logged_other_format.swap(true, Ordering::Relaxed) {
             tracing::error!(peer = ?sender.peer, %error, "refused a node of another build");
@@ -250,6 +259,7 @@ impl ShardRouter {
             // A blank node does not adopt the cluster id of a forwarded call.
             self.cluster_guard.admit(sender.cluster_id, false)?;
             self.level.observe(level)?;
+
             let forwarded_calls = self
                 .forwarded_calls
                 .read()
@@ -257,6 +267,7 @@ impl ShardRouter {
                 .ok_or(ShardError::Protocol("this node accepts no forwarded calls"))?;
             return forwarded_calls.run(payload).await;
         }
+
         let Ok(handler) = self.find(shard) else {
             return self.handle_missing(sender, shard, &request).await;
         };
@@ -276,25 +287,44 @@ impl ShardRouter {
         if matches!(request, Request::Hello { .. }) {
             return Ok(());
         }
-        // A node without data adopts the sender's cluster id only from a request that writes to
-        // it.
-        let is_vote = matches!(request, Request::Vote(_) | Request::PreVote(_));
-        let is_snapshot_offer = matches!(request, Request::SnapshotOffer { .. });
-        let writes = is_vote || is_snapshot_offer || matches!(request, Request::Append(_));
+
         // A node asks for the membership before it is added, and after it was removed.
         let is_public = matches!(request, Request::MembershipInfo);
         if is_public && sender.cluster_id == ClusterId::NONE && sender.stores_match {
             return Ok(());
         }
-        let member = if is_public { Ok(()) } else { self.check_member(sender.peer, shard) };
-        let admitted = member.and_then(|()| match sender.stores_match {
-            true => self.cluster_guard.admit(sender.cluster_id, writes).map_err(ShardError::from),
-            false => Err(ShardError::StoreMismatch),
-        });
+
+        let admitted = self.admit(sender, shard, request, is_public);
         if admitted.is_err() {
             sleep(REFUSAL_DELAY).await;
         }
         admitted
+    }
+
+    /// Checks the sender's membership, unless the request `is_public`, and its store id and cluster id.
+    fn admit(
+        &self,
+        sender: Sender,
+        shard: ShardId,
+        request: &Request,
+        is_public: bool,
+    ) -> Result<(), ShardError> {
+        if !is_public {
+            self.check_member(sender.peer, shard)?;
+        }
+        if !sender.stores_match {
+            return Err(ShardError::StoreMismatch);
+        }
+
+        // A node without data adopts the sender's cluster id only from a request that writes to it.
+        let writes = matches!(
+            request,
+            Request::Vote(_)
+                | Request::PreVote(_)
+                | Request::SnapshotOffer { .. }
+                | Request::Append(_)
+        );
+        Ok(self.cluster_guard.admit(sender.cluster_id, writes)?)
     }
 
     /// As [`Self::stream_from`], for an anonymous sender.
@@ -306,69 +336,81 @@ impl ShardRouter {
         self.stream_from(Sender::ANONYMOUS, messages).await
     }
 
-    /// Handles a stream of append messages. All must be for the shard of the first. A request of a snapshot has its
-    /// stream to itself.
+    /// Handles a stream of append messages. All must be for the shard of the first. A stream may instead carry
+    /// one request of a snapshot transfer.
     pub(crate) async fn stream_from(
         self: &Arc<Self>,
         sender: Sender,
         messages: BoxStream<'static, Bytes>,
     ) -> BoxStream<'static, Bytes> {
-        let (peer, router) = (sender.peer, Arc::clone(self));
+        let peer = sender.peer;
         let mut messages = messages.take_until(self.wait_closed().boxed());
         let Some(first) = messages.next().await else { return futures::stream::empty().boxed() };
-        let opened = match self.decode(sender, first).await {
-            Ok((shard, request)) => match self.find(shard) {
-                Ok(handler) => self
-                    .authorize(sender, shard, &request)
-                    .await
-                    .map(|()| (handler, shard, request)),
-                Err(error) => {
-                    Err(self.handle_missing(sender, shard, &request).await.err().unwrap_or(error))
-                }
-            },
-            Err(error) => Err(error),
+
+        let (shard, request) = match self.decode(sender, first).await {
+            Ok(decoded) => decoded,
+            Err(error) => return error_stream(error),
         };
-        let (handler, shard, first) = match opened {
-            Ok((handler, shard, Request::Append(first))) => (handler, shard, first),
-            Ok((
-                handler,
-                _,
-                request @ (Request::SnapshotOffer { .. }
-                | Request::SnapshotChunk { .. }
-                | Request::SnapshotInstall { .. }),
-            )) => {
+        let handler = match self.find(shard) {
+            Ok(handler) => handler,
+            Err(not_open) => {
+                let answer = self.handle_missing(sender, shard, &request).await;
+                return error_stream(answer.err().unwrap_or(not_open));
+            }
+        };
+        if let Err(error) = self.authorize(sender, shard, &request).await {
+            return error_stream(error);
+        }
+
+        let first = match request {
+            Request::Append(first) => first,
+            Request::SnapshotOffer { .. }
+            | Request::SnapshotChunk { .. }
+            | Request::SnapshotInstall { .. } => {
                 let response = self.while_open(handler.handle(peer, request)).await;
                 let response = response.unwrap_or_else(|| Err(ShardError::Stopping));
-                return futures::stream::iter([write_response(response)]).boxed();
+                return futures::stream::iter([write_shard_response(response)]).boxed();
             }
-            Ok(_) => {
+            _ => {
                 return error_stream(ShardError::Protocol(
                     "a stream carries only entries or a snapshot",
                 ));
             }
-            Err(error) => return error_stream(error),
         };
-        // A message that does not decode ends the stream: the leader opens a new one.
+
+        // An invalid message ends the stream: the leader opens a new one.
+        let router = Arc::clone(self);
         let rest = messages.scan((), move |(), message| {
-            futures::future::ready(match Request::decode(message) {
-                Ok((message_shard, request))
-                    if message_shard == shard
-                        && peer.authorize(&request).is_ok()
-                        && router.check_member(peer, shard).is_ok() =>
-                {
-                    match request {
-                        Request::Append(append) => Some(append),
-                        _ => None,
-                    }
-                }
-                _ => None,
-            })
+            futures::future::ready(router.next_append(peer, shard, message))
         });
+
         let requests = futures::stream::iter([first]).chain(rest).boxed();
         let responses = handler.append(requests).take_until(self.wait_closed().boxed());
         responses
             .map(|result| write_response(result.map(|result| write_append_result(&result))))
             .boxed()
+    }
+
+    /// Decodes a later message of an append stream. Returns `None` unless it is an append request for `shard`,
+    /// in the name of `peer`, which must still be a member.
+    fn next_append(
+        &self,
+        peer: PeerIdentity,
+        shard: ShardId,
+        message: Bytes,
+    ) -> Option<AppendEntriesRequest<Config>> {
+        let (message_shard, request) = Request::decode(message).ok()?;
+        if message_shard != shard
+            || peer.authorize(&request).is_err()
+            || self.check_member(peer, shard).is_err()
+        {
+            return None;
+        }
+
+        match request {
+            Request::Append(append) => Some(append),
+            _ => None,
+        }
     }
 }
 
@@ -376,12 +418,20 @@ fn error_stream(error: ShardError) -> BoxStream<'static, Bytes> {
     async move { write_response(Err(error)) }.into_stream().boxed()
 }
 
+/// Encodes a response so that the peer can tell `NotOpen` from other errors.
+fn write_shard_response(response: Result<Bytes, ShardError>) -> Bytes {
+    match response {
+        Err(error @ ShardError::NotOpen(_)) => write_not_open_response(&error.to_string()),
+        response => write_response(response),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use futures::future::pending;
     use openraft::impls::leader_id_adv::LeaderId;
 
-    use super::super::message::read_response;
+    use super::super::message::{ResponseError, read_response};
     use super::*;
     use crate::raft_types::Vote;
 
@@ -453,7 +503,10 @@ mod tests {
             Request::SnapshotOffer { id: 1, files: Vec::new() },
         ] {
             let response = router.call_from(from(99), request.encode(SHARD)).await;
-            assert_eq!(read_response(response), Err(ShardError::UnknownPeer(99).to_string()));
+            assert_eq!(
+                read_response(response),
+                Err(ResponseError::Remote(ShardError::UnknownPeer(99).to_string()))
+            );
         }
         let of_member = router.call_from(from(3), Request::ReadIndex.encode(SHARD));
         assert!(
@@ -469,7 +522,10 @@ mod tests {
         assert!((&mut response).now_or_never().is_none(), "the shard is silent");
         router.close();
         let response = response.now_or_never().expect("the call has ended");
-        assert_eq!(read_response(response), Err("the replica is stopping".to_owned()));
+        assert_eq!(
+            read_response(response),
+            Err(ResponseError::Remote("the replica is stopping".to_owned()))
+        );
     }
 
     #[tokio::test]

@@ -57,27 +57,25 @@ impl ReplicationService {
         let info = connection.get::<PeerInfo>().cloned().unwrap_or_default();
         let tcp = connection.get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
         let address = info.address.or(tcp);
-        let (peer, text) = match &self.tls {
-            Some(tls) => (
-                tls.node(&info).map(PeerIdentity::Node),
-                "replication requires a node certificate of this cluster",
-            ),
-            None => (
-                address
-                    .filter(|address| is_loopback(address.ip()))
-                    .map(|_| PeerIdentity::Anonymous),
+
+        let text = match &self.tls {
+            Some(tls) => match tls.node(&info) {
+                Some(node) => return Ok(PeerIdentity::Node(node)),
+                None => "replication requires a node certificate of this cluster",
+            },
+            None if address.is_some_and(|address| is_loopback(address.ip())) => {
+                info.protection.for_node("loopback");
+                return Ok(PeerIdentity::Anonymous);
+            }
+            None => {
                 "without TLS only nodes on this machine may replicate: give every node \
-                 certificates with --tls",
-            ),
+                 certificates with --tls"
+            }
         };
-        if peer == Some(PeerIdentity::Anonymous) {
-            info.protection.for_node("loopback");
-        }
-        peer.ok_or_else(|| {
-            // Logged at debug level, because any client could otherwise flood the log.
-            tracing::debug!(?address, names = ?info.names, text, "refused a replication call");
-            Status::permission_denied(text)
-        })
+
+        // Logged at debug level, because any client could otherwise flood the log.
+        tracing::debug!(?address, names = ?info.names, text, "refused a replication call");
+        Err(Status::permission_denied(text))
     }
 }
 
@@ -99,6 +97,7 @@ where
             Err(status) => return ready(Ok(status.into_http())).boxed(),
         };
         request.extensions_mut().insert(peer);
+
         let limits = PeerBodyLimits {
             budget: self.buffer_budget.of(&peer.number().to_string()),
             timeout: MESSAGE_TIMEOUT,

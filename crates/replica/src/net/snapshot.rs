@@ -36,6 +36,15 @@ pub(crate) struct IncomingSnapshot {
     pub writer: SnapshotWriter,
 }
 
+/// Identifies a snapshot transfer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TransferKey {
+    /// The sender.
+    pub from: PeerIdentity,
+    /// The snapshot's id.
+    pub id: u64,
+}
+
 /// What a receiver does with an offer that arrives while a snapshot transfer is in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OfferDecision {
@@ -46,18 +55,20 @@ pub(crate) enum OfferDecision {
 }
 
 impl OfferDecision {
-    /// Decides about the `offered` snapshot while the `current` one is in transfer. Each is given
-    /// by its sender and its id. Fails if another node tries to replace a transfer from the leader.
+    /// Decides about the `offered` snapshot while the `current` one is in transfer.
+    /// Fails if another node tries to replace a transfer from the leader.
     pub(crate) fn of(
-        current: (PeerIdentity, u64),
-        offered: (PeerIdentity, u64),
+        current: TransferKey,
+        offered: TransferKey,
         leader: Option<u64>,
     ) -> Result<Self, ShardError> {
         if current == offered {
             return Ok(Self::Resume);
         }
-        let is_from_leader = leader.is_some_and(|leader| current.0 == PeerIdentity::Node(leader));
-        if current.0 != offered.0 && is_from_leader {
+
+        let is_from_leader =
+            leader.is_some_and(|leader| current.from == PeerIdentity::Node(leader));
+        if current.from != offered.from && is_from_leader {
             return Err(ShardError::Snapshot("a snapshot transfer from the leader is in progress"));
         }
         Ok(Self::Replace)
@@ -66,8 +77,8 @@ impl OfferDecision {
 
 impl IncomingSnapshot {
     /// The sender and the snapshot's id, which each chunk must match.
-    pub(crate) const fn key(&self) -> (PeerIdentity, u64) {
-        (self.from, self.id)
+    pub(crate) const fn key(&self) -> TransferKey {
+        TransferKey { from: self.from, id: self.id }
     }
 
     /// The received bytes of each file, which the sender can skip.
@@ -118,13 +129,13 @@ impl SnapshotRecipient<'_> {
             self.address,
             Request::MembershipInfo.encode(self.shard),
         );
-        let timed_out = |_| {
+
+        let response = timeout(time_limit, request).await.unwrap_or_else(|_| {
             Err(TransportError::Broken {
                 address: self.address.to_owned(),
                 reason: "no response in time".to_owned(),
             })
-        };
-        let response = timeout(time_limit, request).await.unwrap_or_else(timed_out);
+        });
         response.map(drop).map_err(|error| streaming_error(&error))
     }
 }
@@ -136,8 +147,8 @@ fn streaming_error(error: &TransportError) -> StreamingError<Config> {
     }
 }
 
-/// Sends a snapshot and waits until it is installed. `time_limit` applies to each small request. A chunk gets the
-/// [`Transport::transfer_timeout`], so a receiver whose disk hangs continues where it was.
+/// Sends a snapshot and waits until it is installed. `time_limit` applies to each small request. A chunk gets
+/// the [`Transport::transfer_timeout`], so a receiver whose disk hangs continues where it was.
 pub(crate) async fn send_snapshot(
     to: &SnapshotRecipient<'_>,
     vote: Vote,
@@ -147,29 +158,37 @@ pub(crate) async fn send_snapshot(
     // Opening a snapshot reads the whole body index. Raft retries all the time, so this work is
     // skipped while the receiver is down.
     to.check_reachable(time_limit).await?;
+
     let Snapshot { meta, snapshot } = snapshot;
     let opened = run_blocking(move || snapshot.open()).await.map_err(network_error)?;
     let reader = opened.map_err(network_error)?;
     let id = snapshot_id(&meta, &reader.files);
+
     // Raft's own retry would begin again with a newer snapshot. So a transfer is resumed here, as
     // long as each attempt starts further on than the one before.
-    let (mut resumed_at, mut failure) = (None, None);
+    let mut resumed_at = None;
+    let mut failure = None;
     loop {
         let offer = Request::SnapshotOffer { id, files: reader.files.clone() };
         let progress = to.send(&offer, time_limit).await?;
         let offsets =
             read_snapshot_progress(progress, reader.files.len()).map_err(network_error)?;
+
         let received = Some(offsets.iter().copied().fold(0, u64::saturating_add));
-        if let Some(error) = failure.take().filter(|_| received <= resumed_at) {
+        if let Some(error) = failure.take()
+            && received <= resumed_at
+        {
             return Err(error);
         }
         resumed_at = received;
-        match send_files(to, id, &reader, &offsets, to.transport.transfer_timeout(time_limit)).await
-        {
+
+        let chunk_time_limit = to.transport.transfer_timeout(time_limit);
+        match send_files(to, id, &reader, &offsets, chunk_time_limit).await {
             Ok(()) => break,
             Err(error) => failure = Some(error),
         }
     }
+
     let install = Request::SnapshotInstall { id, vote, meta };
     let response = to.send(&install, time_limit.max(MIN_INSTALL_TIMEOUT)).await?;
     let vote = read_install_response(response).map_err(network_error)?;
@@ -188,7 +207,8 @@ async fn send_files(
         while offset < file.bytes {
             let chunk = run_in_place(|| reader.read(&file.name, offset, SNAPSHOT_CHUNK_BYTES));
             let chunk = chunk.map_err(network_error)?;
-            let (name, sent) = (file.name.clone(), chunk.len() as u64);
+            let name = file.name.clone();
+            let sent = chunk.len() as u64;
             to.send(&Request::SnapshotChunk { id, name, offset, chunk }, time_limit).await?;
             offset += sent;
         }
@@ -206,6 +226,7 @@ fn snapshot_id(meta: &SnapshotMeta, files: &[SnapshotFile]) -> u64 {
         out.str(&file.name);
         out.u64(file.bytes);
     }
+
     let bytes = out.finish();
     u64::from(crc32fast::hash(&bytes)) << 32 | (bytes.len() as u64 & 0xffff_ffff)
 }
@@ -304,6 +325,8 @@ mod tests {
             ((anonymous, 7), (anonymous, 8), Some(1), Some(OfferDecision::Replace)),
         ];
         for (current, offered, leader, expected) in table {
+            let current = TransferKey { from: current.0, id: current.1 };
+            let offered = TransferKey { from: offered.0, id: offered.1 };
             assert_eq!(
                 OfferDecision::of(current, offered, leader).ok(),
                 expected,

@@ -93,8 +93,8 @@ pub trait Transport: Send + Sync + 'static {
         requests: BoxStream<'static, VectoredMessage>,
     ) -> BoxFuture<'static, Result<ResponseStream, TransportError>>;
 
-    /// The time limit of a large request, if a small one has `time_limit`. A transport that notices a dead connection
-    /// by itself can allow more.
+    /// The time limit of a large request, if a small one has `time_limit`. A transport that notices a dead
+    /// connection by itself can allow more.
     fn transfer_timeout(&self, time_limit: Duration) -> Duration {
         time_limit
     }
@@ -123,7 +123,8 @@ pub trait Transport: Send + Sync + 'static {
     fn wait_until_gone(&self, address: &str) -> BoxFuture<'static, ()>;
 }
 
-/// Sends a request, and waits at most `time_limit` for the body of its response.
+/// Sends a request, and waits at most `time_limit` for the body of its response. A timeout and an error
+/// response are both `Broken`, because the request may have had an effect.
 pub(crate) async fn call(
     transport: &dyn Transport,
     class: ConnectionClass,
@@ -131,9 +132,13 @@ pub(crate) async fn call(
     request: Bytes,
     time_limit: Duration,
 ) -> Result<Bytes, TransportError> {
-    let broken = |reason: String| TransportError::Broken { address: address.to_owned(), reason };
-    match tokio::time::timeout(time_limit, transport.call(class, address, request)).await {
-        Ok(response) => read_response(response?).map_err(broken),
-        Err(_) => Err(broken(format!("no response within {} ms", time_limit.as_millis()))),
-    }
+    let reason =
+        match tokio::time::timeout(time_limit, transport.call(class, address, request)).await {
+            Ok(response) => match read_response(response?) {
+                Ok(body) => return Ok(body),
+                Err(error) => error.to_string(),
+            },
+            Err(_) => format!("no response within {} ms", time_limit.as_millis()),
+        };
+    Err(TransportError::Broken { address: address.to_owned(), reason })
 }

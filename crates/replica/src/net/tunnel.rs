@@ -32,6 +32,7 @@ pub(super) fn open(
     let (reader, writer) = tokio::io::split(far_end);
     let requests = stream::iter([opening]).chain(read_frames(reader));
     let opened = call_tunnel(channel, requests);
+
     Box::pin(async move {
         let responses = opened.await.map_err(|status| io::Error::other(status.message()))?;
         tercet_runtime::spawn(write_frames(responses, writer));
@@ -66,7 +67,12 @@ fn read_frames(reader: impl AsyncRead + Unpin + Send + 'static) -> BoxStream<'st
         if buffer.capacity() == 0 {
             buffer.reserve(FRAME_BYTES);
         }
-        reader.read_buf(&mut buffer).await.ok().filter(|length| *length > 0)?;
+
+        let length = reader.read_buf(&mut buffer).await.ok()?;
+        if length == 0 {
+            return None;
+        }
+
         let frame = TunnelFrame { data: buffer.split().freeze(), ..TunnelFrame::default() };
         Some((frame, (reader, buffer)))
     });

@@ -31,8 +31,11 @@ impl VectoredMessage {
         if self.0.len() == 1 {
             return self.0.pop().unwrap_or_default();
         }
+
         let mut joined = BytesMut::with_capacity(self.len());
-        self.0.iter().for_each(|part| joined.extend_from_slice(part));
+        for part in &self.0 {
+            joined.extend_from_slice(part);
+        }
         joined.freeze()
     }
 }

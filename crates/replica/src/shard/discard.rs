@@ -7,7 +7,7 @@
 //! before, and is halted like one with damaged rows (see `halt`).
 //!
 //! Invariant: rows are discarded only after a majority without this replica has verified copies that are
-//! at least as new. A replica that may discard its own copy vouches for none.
+//! at least as new. A replica that may discard its own copy does not verify it for a peer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::net::{ConnectionClass, Request};
 use crate::raft_types::StoredMembership;
 
-/// A peer gets this time to verify its copy, and that for its size at [`MIN_VERIFY_BYTES_PER_S`].
+/// The timeout for a peer to verify its copy. The time to read the copy at [`MIN_VERIFY_BYTES_PER_S`] is added.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
 const MIN_VERIFY_BYTES_PER_S: u64 = 4 * 1024 * 1024;
 
@@ -83,24 +83,45 @@ pub(super) async fn verify_other_copies<M: Machine>(
         }
     }
 
-    // Nobody should read its whole copy in vain.
+    // A verification reads the whole copy, so it is not started unless a majority can succeed.
     let peers = with_entry(shard, peers, applied).await;
     check_majority(&members, &peers)?;
 
     let time_limit = VERIFY_TIMEOUT + Duration::from_secs(snapshot_bytes / MIN_VERIFY_BYTES_PER_S);
-    let verified = join_all(peers.into_iter().map(|(node, address)| async move {
-        let sent =
-            shard.call_peer(ConnectionClass::Snapshot, address, Request::VerifyCopy, time_limit);
-        let response = sent.await.inspect_err(|error| {
-            tracing::warn!(shard = shard.0.id.0, node = shard.describe(node), %error, "a peer cannot verify its copy");
-        });
-        let index = u64::from_bytes(&response.ok()?).ok()?;
-        (index >= applied).then_some((node, address))
-    }));
-    let verified = verified.await.into_iter().flatten().collect();
+    let verifications = peers.into_iter().map(|(node, address)| async move {
+        let index = verify_peer_copy(shard, node, address, time_limit).await?;
+        if index < applied {
+            return None;
+        }
+        Some((node, address))
+    });
+    let verified = join_all(verifications).await.into_iter().flatten().collect();
 
     // The first one to answer may have died since.
     check_majority(&members, &with_entry(shard, verified, applied).await)
+}
+
+/// Asks a peer to verify its copy. Returns the applied index of that copy, or `None` if the peer fails.
+async fn verify_peer_copy<M: Machine>(
+    shard: &RaftGroup<M>,
+    node: u64,
+    address: &str,
+    time_limit: Duration,
+) -> Option<u64> {
+    let sent = shard.call_peer(ConnectionClass::Snapshot, address, Request::VerifyCopy, time_limit);
+
+    match sent.await {
+        Ok(response) => u64::from_bytes(&response).ok(),
+        Err(error) => {
+            tracing::warn!(
+                shard = shard.0.id.0,
+                node = shard.describe(node),
+                %error,
+                "a peer cannot verify its copy"
+            );
+            None
+        }
+    }
 }
 
 /// Those of the peers that answer now, know of no damage, and have applied the entry `index`.
@@ -111,10 +132,8 @@ async fn with_entry<'a, M: Machine>(
 ) -> Vec<(u64, &'a str)> {
     let mut found = Vec::new();
     for (node, address) in peers {
-        if hello_at(shard, address)
-            .await
-            .is_some_and(|hello| hello.applied >= index && !hello.is_damaged)
-        {
+        let Some(hello) = hello_at(shard, address).await else { continue };
+        if hello.applied >= index && !hello.is_damaged {
             found.push((node, address));
         }
     }
@@ -123,7 +142,8 @@ async fn with_entry<'a, M: Machine>(
 
 fn check_majority(members: &StoredMembership, peers: &[(u64, &str)]) -> Result<(), ShardError> {
     for voters in members.membership().get_joint_config() {
-        if peers.iter().filter(|(node, _)| voters.contains(node)).count() <= voters.len() / 2 {
+        let verified_voters = peers.iter().filter(|(node, _)| voters.contains(node)).count();
+        if verified_voters <= voters.len() / 2 {
             return Err(ShardError::Snapshot(
                 "no majority of the other replicas has a verified copy",
             ));
@@ -142,9 +162,11 @@ pub(super) async fn verify_own_copy<M: Machine>(shard: &RaftGroup<M>) -> Result<
         let mut offset = 0;
         while offset < file.bytes {
             let began = Instant::now();
-            offset += run_in_place(|| reader.read(&file.name, offset, SNAPSHOT_CHUNK_BYTES))?.len()
-                as u64;
-            // Clients keep half of the disk's time.
+            let chunk_bytes =
+                run_in_place(|| reader.read(&file.name, offset, SNAPSHOT_CHUNK_BYTES))?.len();
+            offset += chunk_bytes as u64;
+
+            // Throttle to half of the disk's time, so that clients are still served.
             sleep(began.elapsed()).await;
         }
     }

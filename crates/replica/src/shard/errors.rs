@@ -1,4 +1,4 @@
-//! Errors of a shard. That of a proposal shows whether the command may have been applied.
+//! The errors of a shard. The error of a proposal says whether the command may have been applied.
 
 use std::io;
 
@@ -76,7 +76,7 @@ pub enum ShardError {
     /// This node refuses the leadership.
     #[error("this node is drained, or its disk is sick")]
     MayNotLead,
-    /// This node holds no replica.
+    /// This node has no replica.
     #[error("this node is not a member")]
     NonMember,
     /// The replica has been shut down.
@@ -155,7 +155,7 @@ pub enum ShardError {
     /// A peer has another data directory than before.
     #[error("node identity mismatch: a data directory was replaced")]
     StoreMismatch,
-    /// A peer sent a request that has no place here, or got no answer.
+    /// A peer sent a request that is not valid here, or a request got no answer.
     #[error("{0}")]
     Protocol(&'static str),
     /// Another node or shard has refused, with this text.
@@ -164,7 +164,7 @@ pub enum ShardError {
     /// Raft has stopped, or refused a call.
     #[error("{0}")]
     Raft(String),
-    /// The peer is of another cluster id.
+    /// The peer has another cluster id.
     #[error(transparent)]
     Epoch(#[from] ClusterIdError),
     /// A file cannot be read or written.
@@ -210,8 +210,8 @@ fn list(nodes: &[u64]) -> String {
 }
 
 fn leader_text(leader: Option<&Leader>) -> String {
-    leader.map_or_else(
-        || "; no leader is known".to_owned(),
-        |leader| format!("; node {} does", leader.node),
-    )
+    match leader {
+        Some(leader) => format!("; node {} does", leader.node),
+        None => "; no leader is known".to_owned(),
+    }
 }

@@ -75,10 +75,12 @@ impl<M: Machine> RaftGroup<M> {
     pub(super) async fn pause_writes(&self, at_most: Duration) -> Result<u64, ShardError> {
         let at_most = at_most.min(MAX_WRITE_PAUSE);
         self.0.in_flight.pause(at_most).await?;
+
         let index = self.confirmed_index(at_most).await;
         if index.is_err() {
             self.0.in_flight.resume();
         }
+
         index
     }
 
@@ -108,12 +110,14 @@ impl<M: Machine> RaftGroup<M> {
     ) -> ExportStream {
         let (parts, receiver) = mpsc::channel(MAX_EXPORT_PARTS_WAITING);
         let shard = self.clone();
+
         tercet_runtime::spawn(async move {
             if let Err(error) = shard.read_via_leader(BARRIER_TIMEOUT, |_| ()).await {
                 // Errors of sending are ignored, because they only mean that the receiver is gone.
                 let _ = parts.send(Err(error.into())).await;
                 return;
             }
+
             // `work` reads files.
             tokio::task::spawn_blocking(move || {
                 if let Err(reason) = work(&shard, &parts) {
@@ -121,6 +125,7 @@ impl<M: Machine> RaftGroup<M> {
                 }
             });
         });
+
         receiver
     }
 
@@ -131,12 +136,14 @@ impl<M: Machine> RaftGroup<M> {
         parts: &PartSender,
     ) -> Result<(), ShardError> {
         // The log must not be purged until the message bodies in it are sent.
-        let _log_hold = self.0.log.hold();
+        let _log_pin = self.0.log.pin();
+
         let (index, data) = {
             // This lock blocks the apply loop, so that the checkpoint is at `index`.
             let _apply_lock = self.0.state.host.read();
             let index = *self.0.state.applied_index.borrow();
             confirm_index(index, at, parts)?;
+
             let (position, data) = self.0.state.rows.checkpoint()?;
             let checkpointed = position.applied.map_or(0, |id| id.index);
             if checkpointed != index {
@@ -144,7 +151,10 @@ impl<M: Machine> RaftGroup<M> {
             }
             (index, data)
         };
-        data.dir().ok_or(ShardError::NotOnDisk)?;
+        if data.dir().is_none() {
+            return Err(ShardError::NotOnDisk);
+        }
+
         let reader = data.open()?;
         // RocksDB's own log files contain no data.
         for file in reader.files.iter().filter(|file| !file.name.starts_with("LOG")) {
@@ -154,6 +164,7 @@ impl<M: Machine> RaftGroup<M> {
                 send_chunk(&reader, &template, chunk, is_known, parts)?;
             }
         }
+
         send(parts, ExportPart { index, ..ExportPart::default() })
     }
 
@@ -162,7 +173,8 @@ impl<M: Machine> RaftGroup<M> {
         let log = self.0.log.scrub().map(|damaged| {
             let Some(index) = damaged.first() else { return Ok(()) };
             self.on_damaged_entries(&damaged)?;
-            Err(StoreFailure(format!("log entry {index} is damaged, and is being repaired")).into())
+            Err(StoreFailure::new(format!("log entry {index} is damaged, and is being repaired"))
+                .into())
         });
         let files = self.scrub_rows()?.map(|file| file.map(drop).map_err(ShardError::from));
 
@@ -173,7 +185,7 @@ impl<M: Machine> RaftGroup<M> {
                 return Err(ShardError::ReceiverGone);
             }
 
-            // Clients keep half of the disk's time.
+            // Throttle to half of the disk's time, so that clients are still served.
             std::thread::sleep(began.elapsed());
             began = Instant::now();
         }
@@ -188,8 +200,10 @@ impl<M: Machine> RaftGroup<M> {
     ) -> Result<(u64, Bytes), ShardError> {
         let mut apply_lock = Some(self.0.state.host.read());
         self.check_intact()?;
+
         let index = *self.0.state.applied_index.borrow();
         on_index(index)?;
+
         let hash = hash_rows(|visit| {
             let rows = &self.0.state.rows;
             rows.read_snapshot(&mut || drop(apply_lock.take()), &mut |rows| visit_all(rows, visit))
@@ -212,14 +226,16 @@ fn confirm_index(index: u64, at: Option<u64>, parts: &PartSender) -> Result<(), 
 fn send_chunk(
     reader: &SnapshotReader,
     template: &ExportPart,
-    BackupChunk { mut range, id }: BackupChunk,
+    backup_chunk: BackupChunk,
     is_known: bool,
     parts: &PartSender,
 ) -> Result<(), ShardError> {
+    let BackupChunk { mut range, id } = backup_chunk;
     let mut chunk = Some((range.end - range.start, id));
     if is_known || range.is_empty() {
         return send(parts, ExportPart { offset: range.start, chunk, ..template.clone() });
     }
+
     while !range.is_empty() {
         let offset = range.start;
         let left = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
@@ -227,6 +243,7 @@ fn send_chunk(
         range.start += data.len() as u64;
         send(parts, ExportPart { offset, data, chunk: chunk.take(), ..template.clone() })?;
     }
+
     Ok(())
 }
 

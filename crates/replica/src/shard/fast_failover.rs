@@ -61,12 +61,17 @@ async fn watch_leaders<M: Machine>(shard: &RaftGroup<M>) {
                 Err(_) => return,
             }
         };
+
         shard.0.transport.register_peer(leader.node, &leader.address);
         let gone = shard.0.transport.wait_until_gone(&leader.address);
         let is_raft_running = tokio::select! {
             is_raft_running = wait_for_change(&mut metrics, &leader) => is_raft_running,
             () = gone => {
-                tracing::info!(shard = shard.0.id.0, leader = shard.describe(leader.node), "the leader's process is gone");
+                tracing::info!(
+                    shard = shard.0.id.0,
+                    leader = shard.describe(leader.node),
+                    "the leader's process is gone"
+                );
                 campaign(shard, &mut metrics, &leader).await
             }
         };
@@ -77,11 +82,16 @@ async fn watch_leaders<M: Machine>(shard: &RaftGroup<M>) {
 }
 
 fn followed_leader(metrics: &RaftServerMetrics<Config>) -> Option<FollowedLeader> {
-    let node = metrics.current_leader.filter(|leader| *leader != metrics.id)?;
+    let node = metrics.current_leader?;
+    if node == metrics.id {
+        return None;
+    }
+
     let membership = metrics.membership_config.membership();
     let higher_voters =
         membership.voter_ids().filter(|voter| *voter > metrics.id && *voter != node).count();
     let higher_voters = u32::try_from(higher_voters).unwrap_or(u32::MAX);
+
     Some(FollowedLeader {
         node,
         vote: metrics.vote,
@@ -113,13 +123,16 @@ async fn campaign<M: Machine>(
 ) -> bool {
     let raft = &shard.0.raft;
     shard.0.leadership.set_leader_exited(leader.vote);
+
     // A transfer request makes Raft end the leader's lease. This one names the old leader as its
     // target, not this node, so Raft starts no election yet.
     let transfer = TransferLeaderRequest::new(leader.vote, leader.node, None);
     if raft.handle_transfer_leader(transfer).await.is_err() {
         return false;
     }
-    let (mut pause, mut next_pause) = (STAGGER.saturating_mul(leader.higher_voters), RETRY_PAUSE);
+
+    let mut pause = STAGGER.saturating_mul(leader.higher_voters);
+    let mut next_pause = RETRY_PAUSE;
     let pre_vote = true;
     for _ in 0..MAX_CAMPAIGNS {
         if let Ok(is_raft_running) = timeout(pause, wait_for_change(metrics, leader)).await {
@@ -128,7 +141,10 @@ async fn campaign<M: Machine>(
         if shard.0.leadership.may_lead() && raft.trigger().elect(pre_vote).await.is_err() {
             return false;
         }
-        (pause, next_pause) = (next_pause, (next_pause * 2).min(MAX_RETRY_PAUSE));
+
+        pause = next_pause;
+        next_pause = (next_pause * 2).min(MAX_RETRY_PAUSE);
     }
+
     wait_for_change(metrics, leader).await
 }

@@ -24,6 +24,7 @@ async fn upgrade<M: Machine>(shard: &RaftGroup<M>, is_placed: bool) {
     let supported = shard.0.state.metadata.level.supported();
     while shard.feature_level() < supported {
         shard.0.ticker.sleep(CHECK_INTERVAL).await;
+
         if shard.is_leader()
             && shard.halted().is_none()
             && let Some(level) = common_level(shard, is_placed).await
@@ -48,7 +49,9 @@ async fn common_level<M: Machine>(shard: &RaftGroup<M>, is_placed: bool) -> Opti
         return Some(level.current());
     }
     let hellos = hello_members(shard).await;
-    hellos.into_iter().try_fold(level.supported(), |lowest, (_, hello)| {
-        Some(lowest.min(hello?.max_feature_level))
-    })
+    let mut lowest = level.supported();
+    for (_, hello) in hellos {
+        lowest = lowest.min(hello?.max_feature_level);
+    }
+    Some(lowest)
 }

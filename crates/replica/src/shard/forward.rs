@@ -54,6 +54,7 @@ impl<M: Machine> RaftGroup<M> {
         deadline: Duration,
     ) -> Result<Applied<M::Reply>, ProposeError> {
         self.check_feature_level(command)?;
+
         let command = Command::Machine(command.to_bytes());
         let proposal = EncodedProposal { urgency, request, command };
         let (answer, log_id) = propose_at_leader(self, proposal, deadline).await?;
@@ -72,8 +73,8 @@ impl<M: Machine> RaftGroup<M> {
         Ok(answer)
     }
 
-    /// Whether this node knows a leader on another node. If it knows none, its own replica says why
-    /// a request cannot run.
+    /// Whether this node knows a leader on another node. If it knows none, a request goes to the local
+    /// replica, which returns the right error.
     #[must_use]
     pub fn is_led_elsewhere(&self) -> bool {
         self.leader().is_some_and(|leader| leader.node != self.0.node)
@@ -83,6 +84,7 @@ impl<M: Machine> RaftGroup<M> {
     pub(super) async fn wait_for_new_leader(&self, leader: Option<u64>) {
         let mut metrics = self.0.raft.server_metrics();
         let mut reported = self.0.leadership.watch_reported_leader();
+
         while self.current_leader() == leader {
             let has_stopped = tokio::select! {
                 biased;
@@ -106,14 +108,19 @@ impl<M: Machine> RaftGroup<M> {
         self.wait_for_new_leader(Some(self.0.node)).await;
     }
 
-    /// As [`Self::read`], on any member. Fails with `NotLeader` at once on a non-member.
+    /// As [`Self::read`], on any member. Fails with `NotLeader` if the replica has not caught up with a leader
+    /// within `deadline`, and at once on a non-member. Fails with `Stopped` if it is halted or stopping.
     pub async fn read_via_leader<T>(
         &self,
         deadline: Duration,
         read: impl Fn(&View<'_, M>) -> T,
     ) -> Result<T, ReadError> {
-        let waited = timeout(deadline, Box::pin(self.catch_up_with_leader(deadline))).await;
-        waited.unwrap_or_else(|_| Err(ReadError::NotLeader { leader: self.leader() }))?;
+        let Ok(caught_up) = timeout(deadline, Box::pin(self.catch_up_with_leader(deadline))).await
+        else {
+            return Err(ReadError::NotLeader { leader: self.leader() });
+        };
+        caught_up?;
+
         self.read_stale(read)
     }
 
@@ -167,7 +174,7 @@ impl<M: Machine> LeaderSource for RaftGroup<M> {
     }
 }
 
-/// A command on its way to the leader.
+/// An encoded command that is to be proposed at the leader.
 pub(crate) struct EncodedProposal {
     pub urgency: Urgency,
     pub request: RequestId,
@@ -207,6 +214,7 @@ impl<M: Machine> ProposalTarget for RaftGroup<M> {
         if self.is_led_elsewhere() {
             return None;
         }
+
         let EncodedProposal { urgency, request, command } = proposal;
         let submitted = self.submit_with_urgency(*urgency, *request, command.clone());
         Some(timeout(time_limit, submitted).await.unwrap_or_else(|_| unknown("no reply in time")))
@@ -243,6 +251,7 @@ impl<T: ProposalTarget> LeaderRequest for ProposeRequest<'_, T> {
             Command::System(system) => (true, system.to_bytes()),
             Command::Machine(bytes) => (false, bytes.clone()),
         };
+
         let level = self.target.cluster_level();
         let message = Request::Propose { level, request, urgency, is_system, command };
         replica_message(self.target.shard(), &message, time_left)

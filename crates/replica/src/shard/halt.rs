@@ -1,6 +1,6 @@
 //! Halted shards. A replica that cannot apply an entry halts before it, for example because the
 //! state machine panics, the entry is of a newer release, or its rows are damaged. It still stores
-//! entries and votes, and other shards continue. This file gets a halted replica going again:
+//! entries and votes, and other shards continue. This module lets a halted replica resume:
 //!
 //! ```text
 //!  the leader is halted    it transfers the leadership to a member that has applied the entry,
@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use super::errors::ShardError;
 use super::handle::RaftGroup;
 use super::peer_queries::hello_members;
-use super::status::ShardControl as _;
+use super::status::{MemberStatus, ShardControl as _};
 use crate::net::{ConnectionClass, Request, SnapshotRecipient, send_snapshot};
 use crate::raft_types::Snapshot;
 use crate::state::SnapshotData;
@@ -48,6 +48,7 @@ async fn handle_halts<M: Machine>(shard: &RaftGroup<M>) {
     let mut last_attempt: Option<Instant> = None;
     let mut was_halted = false;
     let mut halted_since = Instant::now();
+
     loop {
         // A healthy replica sleeps until it halts.
         if !was_halted {
@@ -58,6 +59,7 @@ async fn handle_halts<M: Machine>(shard: &RaftGroup<M>) {
         if shard.0.proposals.is_closed() || shard.0.leadership.has_failed(&shard.0.raft) {
             return;
         }
+
         let halted = shard.0.state.halted.lock().clone();
         // The first attempt waits for one tick, so that the other members have time to apply the
         // entry.
@@ -66,7 +68,11 @@ async fn handle_halts<M: Machine>(shard: &RaftGroup<M>) {
             shard.0.state.metadata.repairs.fetch_add(1, Ordering::Relaxed);
         }
 
-        let Some(halted) = halted.filter(|_| !has_just_halted) else { continue };
+        let Some(halted) = halted else { continue };
+        if has_just_halted {
+            continue;
+        }
+
         let interval = match halted.reason {
             HaltReason::Damaged(_) if shard.is_leader() => MIN_REPAIR_INTERVAL,
             HaltReason::Damaged(_) => {
@@ -77,6 +83,7 @@ async fn handle_halts<M: Machine>(shard: &RaftGroup<M>) {
         if last_attempt.is_some_and(|at| at.elapsed() < interval) {
             continue;
         }
+
         last_attempt = Some(Instant::now());
         if shard.is_leader() {
             transfer_halted_leadership(shard, &halted).await;
@@ -94,16 +101,18 @@ async fn transfer_halted_leadership<M: Machine>(shard: &RaftGroup<M>, halted: &H
     let is_damaged = matches!(halted.reason, HaltReason::Damaged(_));
     let max_feature_level = shard.0.state.metadata.level.supported();
     let voters = shard.status().voters;
+
     let candidates =
         hello_members(shard).await.into_iter().filter_map(|(node, hello)| Some((hello?, node)));
     let candidates = candidates.filter(|(hello, node)| {
         voters.contains(node)
-            // The other one may be damaged too.
+// A damaged member declines the leadership, and would be no better than this one.
             && !(is_damaged && hello.declines_leadership)
             && (hello.applied >= index.0 || hello.max_feature_level > max_feature_level)
     });
     let best =
         candidates.max_by_key(|(hello, node)| (hello.applied, hello.max_feature_level, *node));
+
     if let Some((_, node)) = best {
         tracing::warn!(
             shard = shard.0.id.0,
@@ -119,7 +128,8 @@ async fn request_snapshot<M: Machine>(shard: &RaftGroup<M>) -> Result<(), ShardE
     let leader = shard.leader().ok_or(ShardError::NoLeader)?;
     let request = Request::FetchSnapshot { node: shard.0.node };
     let sent = shard.call_peer(ConnectionClass::Control, &leader.address, request, REQUEST_TIMEOUT);
-    sent.await.map(drop).map_err(ShardError::from)
+    sent.await?;
+    Ok(())
 }
 
 impl<M: Machine> RaftGroup<M> {
@@ -133,8 +143,8 @@ impl<M: Machine> RaftGroup<M> {
         }
 
         let status = self.status();
-        let member = status.members.into_iter().find(|(member, ..)| *member == node);
-        let (_, address, matched) = member.ok_or(ShardError::NotMember(node))?;
+        let member = status.members.into_iter().find(|member| member.node == node);
+        let MemberStatus { address, matched, .. } = member.ok_or(ShardError::NotMember(node))?;
         if matched.unwrap_or(0) < status.purged {
             // Two transfers would keep replacing each other.
             return Err(ShardError::Snapshot("Raft itself sends a snapshot to this member"));
@@ -143,6 +153,7 @@ impl<M: Machine> RaftGroup<M> {
         let permit = Arc::clone(&self.0.snapshot_send_permit).try_acquire_owned();
         let permit =
             permit.map_err(|_| ShardError::Snapshot("a snapshot is already being sent"))?;
+
         let shard = self.clone();
         tercet_runtime::spawn(async move {
             match shard.send_checkpoint(&address).await {
@@ -154,7 +165,12 @@ impl<M: Machine> RaftGroup<M> {
                     );
                 }
                 Err(reason) => {
-                    tracing::warn!(shard = shard.0.id.0, node = shard.describe(node), %reason, "cannot send a snapshot");
+                    tracing::warn!(
+                        shard = shard.0.id.0,
+                        node = shard.describe(node),
+                        %reason,
+                        "cannot send a snapshot"
+                    );
                 }
             }
             drop(permit);
@@ -167,6 +183,7 @@ impl<M: Machine> RaftGroup<M> {
         let rows = Arc::clone(&self.0.state.rows);
         let checkpoint = run_blocking(move || rows.checkpoint()).await;
         let (position, snapshot) = checkpoint?.map_err(ShardError::Store)?;
+
         let snapshot = Snapshot { meta: position.meta(), snapshot };
         let to = SnapshotRecipient { shard: self.0.id, transport: &*self.0.transport, address };
         let sent = send_snapshot(&to, vote, snapshot, CHUNK_TIMEOUT).await;
@@ -182,6 +199,7 @@ impl<M: Machine> RaftGroup<M> {
         if self.0.state.halted_at().is_none() {
             return Ok(());
         }
+
         let rebuilt = self
             .0
             .raft

@@ -154,7 +154,8 @@ impl<M: Machine> RaftGroup<M> {
         let _ = self.0.timer_source.set(source);
     }
 
-    /// Proposes a command on this node, which must lead.
+    /// Proposes a command on this node, which must lead, and waits until it is applied. After
+    /// [`ProposeError::Unknown`] the command may have been applied; after any other error it was not.
     pub async fn propose(
         &self,
         request: RequestId,
@@ -165,7 +166,7 @@ impl<M: Machine> RaftGroup<M> {
 
     /// The first half of [`Self::propose`]: queues a command for the log, behind all earlier ones.
     /// An error means that the command was not queued. `permit` is held until the command is applied
-    /// or has failed, so that a caller can limit the work that others find before them.
+    /// or has failed, so that a caller can limit how much of its work is queued ahead of others.
     pub fn start_proposal(
         &self,
         request: RequestId,
@@ -206,25 +207,29 @@ impl<M: Machine> RaftGroup<M> {
         answer: Answer,
         log_id: LogId,
     ) -> Result<Applied<M::Reply>, ProposeError> {
-        let (shard, term) = (self.0.id, log_id.leader_id.term);
-        let commit = Commit { shard, term, index: log_id.index, replicas: self.majority() };
+        let commit = Commit {
+            shard: self.0.id,
+            term: log_id.leader_id.term,
+            index: log_id.index,
+            replicas: self.majority(),
+        };
         Ok(Applied { reply: decode_reply(answer)?, commit })
     }
 
     /// Refuses commands that a halted or read-only shard does not accept, and unreadable records.
     fn check_accepts(&self, command: &Command) -> Result<(), ProposeError> {
-        let refused = |reason: String| Err(ProposeError::NotApplied(reason));
         if let Some(reason) = self.halted() {
-            return refused(reason);
+            return Err(ProposeError::NotApplied(reason));
         }
         if self.is_read_only() && !is_allowed_while_read_only::<M>(command) {
-            return refused(READ_ONLY.to_owned());
+            return Err(not_applied(READ_ONLY));
         }
-        // In the log, such a record would halt the shard. Refused, it waits in its source's outbox.
+
+        // In the log, such a record would halt the shard. If it is refused, it stays in its source's outbox.
         if let Command::System(command) = command
             && let Err(error) = tercet_machine::decode_records::<M>(command)
         {
-            return refused(format!("a record does not decode: {error}"));
+            return Err(ProposeError::NotApplied(format!("a record does not decode: {error}")));
         }
         Ok(())
     }
@@ -256,7 +261,10 @@ impl<M: Machine> RaftGroup<M> {
 
     /// Fails if the rows are damaged. They may then be empty ones that stand in for the real ones.
     pub(super) fn check_intact(&self) -> Result<(), StoreFailure> {
-        self.0.state.rows.damage().map_or(Ok(()), |damage| Err(StoreFailure(damage)))
+        match self.0.state.rows.damage() {
+            Some(damage) => Err(StoreFailure::new(damage)),
+            None => Ok(()),
+        }
     }
 
     /// How many voters make a majority.
@@ -298,7 +306,6 @@ impl<M: Machine> RaftGroup<M> {
         command: Command,
         caller_permit: Option<OwnedSemaphorePermit>,
     ) -> Result<PendingReply, ProposeError> {
-        let not_applied = |reason: &str| ProposeError::NotApplied(reason.to_owned());
         if let Command::Machine(bytes) = &command
             && bytes.len() > tercet_machine::limits::MAX_COMMAND_BYTES
         {
@@ -308,23 +315,29 @@ impl<M: Machine> RaftGroup<M> {
         if self.0.leadership.is_cut_off() || self.is_non_member() {
             return Err(ProposeError::NotLeader { leader: None });
         }
+
         let bytes = u32::try_from(bytes_of(&command)).unwrap_or(u32::MAX);
         let waiting_bytes = Arc::clone(&self.0.waiting_bytes)
             .try_acquire_many_owned(bytes)
             .map_err(|_| not_applied("too many bytes of commands are waiting"))?;
+
         let (reply, reply_receiver) = oneshot::channel();
-        let due = Instant::now()
-            + match urgency {
-                Urgency::Awaited => self.0.linger,
-                Urgency::Background => BACKGROUND_LINGER,
-                Urgency::Deferred => DEFERRED_LINGER,
-            };
+        let due = Instant::now() + self.linger(urgency);
         let proposal = Proposal { request, command, reply, waiting_bytes, caller_permit, due };
         self.0.proposals.try_send(proposal).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => not_applied("too many commands are waiting"),
             mpsc::error::TrySendError::Closed(_) => not_applied("the replica is stopping"),
         })?;
         Ok(PendingReply(reply_receiver))
+    }
+
+    /// How long a command waits for others to share its log entry.
+    fn linger(&self, urgency: Urgency) -> Duration {
+        match urgency {
+            Urgency::Awaited => self.0.linger,
+            Urgency::Background => BACKGROUND_LINGER,
+            Urgency::Deferred => DEFERRED_LINGER,
+        }
     }
 
     async fn wait_for_encoded_reply(&self, pending: PendingReply) -> ProposalResult {
@@ -340,11 +353,13 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// A linearizable read on the leader: it sees every write that was acknowledged before the
-    /// call.
+    /// call. Fails with `NotLeader` unless a majority confirms this node's leadership, and with `Stopped`
+    /// if the replica is halted or stopping.
     pub async fn read<T>(&self, read: impl Fn(&View<'_, M>) -> T) -> Result<T, ReadError> {
         if let Some(reason) = self.halted() {
             return Err(ReadError::Stopped(reason));
         }
+
         match confirm_leadership(&self.0.raft, &self.0.leadership).await {
             Ok(true) => self.read_stale(read),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
@@ -380,9 +395,10 @@ impl<M: Machine> RaftGroup<M> {
     ///
     /// `read` runs under the shard's lock, and never waits for the disk there. If it needs rows
     /// that are not in memory, it sees them as missing, and runs again when they are loaded. So it
-    /// must have no side effects. This holds for all reads with a [`View`].
+    /// must have no side effects. This applies to all reads with a [`View`].
     pub fn read_stale<T>(&self, read: impl Fn(&View<'_, M>) -> T) -> Result<T, ReadError> {
         self.check_readable()?;
+
         self.with_host(|host, rows| {
             self.check_has_rows()?;
             let index = *self.0.state.applied_index.borrow();
@@ -397,6 +413,7 @@ impl<M: Machine> RaftGroup<M> {
         scan: impl FnOnce(&dyn RowSource, TimestampMs) -> T,
     ) -> Result<T, ReadError> {
         self.check_readable()?;
+
         let mut host = self.0.state.read_host();
         // The snapshot begins with a flush, which must not wait for the previous one under the lock.
         while self.0.state.rows.is_flushing() {
@@ -406,15 +423,18 @@ impl<M: Machine> RaftGroup<M> {
 
         let now = self.now(&host);
         // `read_snapshot` takes `FnMut` closures, so what they consume is wrapped in `Option`. The
-        // lock on the host is released as soon as the snapshot exists.
-        let (mut host, mut scan, mut scanned) = (Some(host), Some(scan), None);
+        // lock on the host is unlocked as soon as the snapshot exists.
+        let mut host = Some(host);
+        let mut scan = Some(scan);
+        let mut scanned = None;
         let read = &mut |rows: &dyn RowSource| {
             scanned = scan.take().map(|scan| scan(rows, now));
             Ok(())
         };
         let snapshot = self.0.state.rows.read_snapshot(&mut || drop(host.take()), read);
+
         let failure =
-            snapshot.err().unwrap_or_else(|| StoreFailure("no rows were read".to_owned()));
+            snapshot.err().unwrap_or_else(|| StoreFailure::new("no rows were read".to_owned()));
         scanned.ok_or_else(|| ReadError::Stopped(failure.to_string()))
     }
 
@@ -521,10 +541,10 @@ impl<M: Machine> RaftGroup<M> {
         self.0.state.recovery().is_read_only
     }
 
-    /// Whether the shard was restored from a backup, and is not released yet.
+    /// Whether the shard was restored from a backup, and an operator has not activated it yet.
     #[must_use]
     pub fn is_restored(&self) -> bool {
-        self.0.state.recovery().is_held
+        self.0.state.recovery().is_restored
     }
 
     /// While `declines`, no leader chooses this replica as its successor. The replica still
@@ -536,7 +556,7 @@ impl<M: Machine> RaftGroup<M> {
     /// Watches the last applied index. A receiver does not see every value.
     ///
     /// A receiver also wakes when this leader regains its majority. So a task that works only while
-    /// [`Self::is_leader`] holds can wait for this alone.
+    /// [`Self::is_leader`] is true can wait for this alone.
     #[must_use]
     pub fn applied_index(&self) -> watch::Receiver<u64> {
         self.0.state.applied_index.subscribe()
@@ -579,7 +599,7 @@ fn is_allowed_while_read_only<M: Machine>(command: &Command) -> bool {
             command,
             SystemCommand::SetFeatureLevel { .. }
                 | SystemCommand::Unlock {}
-                | SystemCommand::Release {}
+                | SystemCommand::Activate {}
         ),
         Command::Machine(bytes) => M::Command::from_bytes(bytes).is_ok_and(|it| M::is_repair(&it)),
     }
@@ -606,6 +626,10 @@ async fn confirm_leadership(
     let applied = Box::pin(raft.ensure_linearizable(ReadPolicy::ReadIndex)).await?;
     // openraft may have counted an old response as a new one; see `HeartbeatAcks`.
     Ok(leadership.is_confirmed(raft, applied.log_id().leader_id, started).await)
+}
+
+fn not_applied(reason: &str) -> ProposeError {
+    ProposeError::NotApplied(reason.to_owned())
 }
 
 pub(super) fn unknown<T>(reason: &str) -> Result<T, ProposeError> {

@@ -1,9 +1,9 @@
-//! The health of a replica. A sick replica steps aside if a majority of the voters is healthier: it
-//! hands over its leadership, and does not campaign. A drained replica does the same. Both campaign after all if
+//! The health of a replica. A sick replica *steps down* if a majority of the voters is healthier: it
+//! transfers its leadership, and does not campaign. A drained replica does the same. Both campaign again if
 //! the shard stays without a leader, because the others may have shorter logs.
 //!
 //! ```text
-//!  each tick ─> sick, or without a leader? ─> exchange the health with the voters ─> step aside?
+//!  each tick ─> sick, or without a leader? ─> exchange the health with the voters ─> step down?
 //! ```
 //! A replica is sick if its disk is (see [`crate::disk_monitor`]), or if it applies no committed
 //! entries. Healthy replicas with a leader exchange nothing.
@@ -11,12 +11,12 @@
 //! The healthier majority can elect a leader and commit without the sick replica. Without such a
 //! majority a new leader would gain nothing, so leaders stay when all disks have the same fault.
 //!
-//! A leader also steps aside if it cannot commit, because no route to a majority works. Its
-//! heartbeats may still reach some voters, and would keep them from electing another. So it falls
-//! silent. If instead a majority cannot reach the leader, as behind a firewall, they cannot even tell
-//! it so. They *shun* it: they ignore its heartbeats and entries, and then elect another. They do the same
-//! if their links to it are unstable, and those between them are not, or if it reports that their
-//! answers do not reach it in time.
+//! A leader that cannot commit, because no route to a majority works, stops sending heartbeats. They
+//! may still reach some voters, and would keep them from electing another leader.
+//!
+//! If instead a majority cannot reach the leader, as behind a firewall, they cannot even tell it so. They
+//! ignore its heartbeats and entries, and then elect another. They do the same if their links to it are
+//! unstable while those between them are not, or if it reports that their answers do not reach it in time.
 //!
 //! Invariant: nothing here waits for the disk. Raft itself may: it then sends no heartbeats, and
 //! the followers elect another leader.
@@ -37,13 +37,13 @@ use super::handle::RaftGroup;
 use super::lag::CommitTimes;
 use super::leader_log::log_leaders;
 use super::membership::check_caught_up;
-use super::status::{Role, ShardControl as _, ShardStatus};
+use super::status::{MemberStatus, Role, ShardControl as _, ShardStatus};
 use crate::disk_health::DiskHealth;
 use crate::disk_monitor::DiskMonitor;
 use crate::net::{ConnectionClass, LeaderHealth, PeerHealth, Request};
 use crate::timers::RaftTimers;
 
-/// A sick replica campaigns after all if the shard has had no leader for this multiple of the time
+/// A sick replica campaigns again if the shard has had no leader for this multiple of the time
 /// after which a disk counts as hanging.
 const LEADERLESS_FACTOR: u32 = 2;
 
@@ -71,7 +71,8 @@ pub struct ReplicaHealth {
 pub(super) struct HealthState {
     disk: Arc<DiskMonitor>,
     timers: RaftTimers,
-    /// The first read index after the start. A follower's own commit index never exceeds its log, so it would not do.
+    /// The first read index after the start. A follower's own commit index cannot show that it has caught up,
+    /// because it never exceeds the follower's log.
     first_read_index: OnceLock<u64>,
     findings: Mutex<Findings>,
     commit_times: Mutex<CommitTimes>,
@@ -79,6 +80,7 @@ pub(super) struct HealthState {
     sick_peers: Mutex<BTreeMap<u64, (DiskHealth, Instant)>>,
 }
 
+/// What the periodic checks have observed.
 #[derive(Clone, Copy, Default)]
 struct Findings {
     /// Committed entries wait to be applied.
@@ -89,6 +91,7 @@ struct Findings {
     leaderless: Stall,
     /// This node has no working leader.
     unserved: Stall,
+    /// This node has had a working leader since its start.
     has_served: bool,
     /// The applied index when this node last had a working leader.
     served_up_to: u64,
@@ -106,18 +109,26 @@ struct LeaderReport {
     received_at: Instant,
 }
 
-/// A number that has not changed during a wait, such as the applied index, and since when.
+/// Measures for how long a condition has lasted without progress. Progress is any change of a number, such
+/// as the applied index.
 #[derive(Clone, Copy, Default)]
-struct Stall(Option<(u64, Instant)>);
+struct Stall {
+    progress: u64,
+    /// `None` while the condition is false.
+    since: Option<Instant>,
+}
 
 impl Stall {
-    fn observe(&mut self, applied: u64, has_waiting_entries: bool) {
-        let unchanged = self.0.filter(|(index, _)| *index == applied);
-        self.0 = has_waiting_entries.then(|| unchanged.unwrap_or((applied, Instant::now())));
+    fn observe(&mut self, progress: u64, is_waiting: bool) {
+        if !is_waiting {
+            self.since = None;
+        } else if self.since.is_none() || self.progress != progress {
+            *self = Self { progress, since: Some(Instant::now()) };
+        }
     }
 
     fn duration(self) -> Duration {
-        self.0.map_or(Duration::ZERO, |(_, since)| since.elapsed())
+        self.since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 }
 
@@ -146,8 +157,12 @@ impl HealthState {
     fn of_leader(&self, node: u64) -> LeaderHealth {
         let report = self.findings.lock().leader_report;
         let max_age = 2 * self.timers.slow_after();
-        let current = report.filter(|it| it.node == node && it.received_at.elapsed() < max_age);
-        current.map_or(LeaderHealth::Working, |report| report.health)
+        match report {
+            Some(report) if report.node == node && report.received_at.elapsed() < max_age => {
+                report.health
+            }
+            _ => LeaderHealth::Working,
+        }
     }
 
     /// Whether a replica with the entries up to `index` lacks one that was committed seconds ago.
@@ -162,7 +177,7 @@ impl HealthState {
     }
 
     /// The health that peers compare with their own. It assumes the worst of a fault that has just
-    /// begun. Otherwise the first node to notice a shared fault would hand over its shards.
+    /// begun. Otherwise the first node to notice a shared fault would transfer its leaderships.
     fn pessimistic(&self) -> DiskHealth {
         let is_stalling = self.findings.lock().apply.duration() >= self.timers.slow_after();
         if is_stalling || self.disk.is_suspect() { DiskHealth::Hanging } else { self.own() }
@@ -171,8 +186,12 @@ impl HealthState {
     /// The health that a member has reported. A sick member repeats its report at each tick.
     pub(super) fn of_peer(&self, node: u64) -> DiskHealth {
         let report = self.sick_peers.lock().get(&node).copied();
-        let current = report.filter(|(_, at)| at.elapsed() < self.timers.hanging_after());
-        current.map_or(DiskHealth::Healthy, |(health, _)| health)
+        match report {
+            Some((health, received_at)) if received_at.elapsed() < self.timers.hanging_after() => {
+                health
+            }
+            _ => DiskHealth::Healthy,
+        }
     }
 }
 
@@ -204,25 +223,39 @@ impl<M: Machine> RaftGroup<M> {
         if !is_full_here && state.sick_peers.lock().is_empty() {
             return Ok(());
         }
-        let health = |node: u64| match node == self.0.node {
-            true if is_full_here => DiskHealth::NearlyFull,
-            true => DiskHealth::Healthy,
-            false => state.of_peer(node),
-        };
+
         let voters = self.voters();
-        let full = voters.iter().copied().filter(|node| health(*node) == DiskHealth::NearlyFull);
-        let full: Vec<u64> = full.collect();
+        let mut full = Vec::new();
+        for node in &voters {
+            if self.space_health(*node, is_full_here) == DiskHealth::NearlyFull {
+                full.push(*node);
+            }
+        }
+
         // Only a leader knows which members are alive.
         let alive = self.alive_members();
-        let has_room = |node: &&u64| {
-            health(**node) < DiskHealth::NearlyFull && (alive.is_empty() || alive.contains(*node))
-        };
-        let has_majority = voters.iter().filter(has_room).count() > voters.len() / 2;
+        let with_room = voters.iter().filter(|node| {
+            self.space_health(**node, is_full_here) < DiskHealth::NearlyFull
+                && (alive.is_empty() || alive.contains(*node))
+        });
+        let has_majority = with_room.count() > voters.len() / 2;
         let is_leader_full = self.leader().is_some_and(|leader| full.contains(&leader.node));
+
         if full.is_empty() || (has_majority && !is_leader_full) {
             return Ok(());
         }
         Err(ShardError::DiskFull(full))
+    }
+
+    /// The health of a member's disk, for the check of free space. Of this node's disk only the space counts.
+    fn space_health(&self, node: u64, is_full_here: bool) -> DiskHealth {
+        if node != self.0.node {
+            self.0.health.of_peer(node)
+        } else if is_full_here {
+            DiskHealth::NearlyFull
+        } else {
+            DiskHealth::Healthy
+        }
     }
 
     /// Completes `status`, in which everything but the health is set.
@@ -235,6 +268,7 @@ impl<M: Machine> RaftGroup<M> {
         };
         // A replica that has just started knows its last leader from its stored vote.
         let is_led = status.leader.is_some() && !is_cut_off;
+
         let findings = *state.findings.lock();
         let stall = findings.apply.duration().max(findings.commit.duration());
         ReplicaHealth {
@@ -256,15 +290,17 @@ impl<M: Machine> RaftGroup<M> {
         leader: LeaderHealth,
     ) -> PeerHealth {
         let status = self.status();
+
         if leader != LeaderHealth::Working {
             let report = LeaderReport { node, health: leader, received_at: Instant::now() };
             self.0.health.findings.lock().leader_report = Some(report);
         }
         if disk == DiskHealth::Healthy {
             self.0.health.sick_peers.lock().remove(&node);
-        } else if status.members.iter().any(|(member, _, _)| *member == node) {
+        } else if status.member(node).is_some() {
             self.0.health.sick_peers.lock().insert(node, (disk, Instant::now()));
         }
+
         PeerHealth {
             disk: match status.role {
                 Role::Stopped => DiskHealth::Hanging,
@@ -273,7 +309,7 @@ impl<M: Machine> RaftGroup<M> {
             declines_leadership: self.0.leadership.declines_leadership(),
             is_halted: status.halted.is_some(),
             term: status.term,
-            leader: status.leader.filter(|_| !status.health.is_cut_off),
+            leader: if status.health.is_cut_off { None } else { status.leader },
             cannot_reach_leader: cannot_reach_leader(self),
         }
     }
@@ -281,19 +317,22 @@ impl<M: Machine> RaftGroup<M> {
 
 /// Runs on every replica until the shard closes.
 pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
-    let watch = async {
-        let mut last = DiskHealth::Healthy;
-        loop {
-            shard.0.ticker.tick().await;
-            let health = check(&shard).await;
-            if std::mem::replace(&mut last, health) != health {
-                tracing::warn!(shard = shard.0.id.0, ?health, "the health of the disk has changed");
-            }
+    let tasks =
+        join3(check_each_tick(&shard), ask_for_first_read_index(&shard), log_leaders(&shard));
+    shard.until_closed(tasks.map(drop)).await;
+}
+
+async fn check_each_tick<M: Machine>(shard: &RaftGroup<M>) {
+    let mut last = DiskHealth::Healthy;
+    loop {
+        shard.0.ticker.tick().await;
+
+        let health = check(shard).await;
+        if health != last {
+            tracing::warn!(shard = shard.0.id.0, ?health, "the health of the disk has changed");
         }
-    };
-    shard
-        .until_closed(join3(watch, ask_for_first_read_index(&shard), log_leaders(&shard)).map(drop))
-        .await;
+        last = health;
+    }
 }
 
 async fn ask_for_first_read_index<M: Machine>(shard: &RaftGroup<M>) {
@@ -313,35 +352,21 @@ async fn ask_for_first_read_index<M: Machine>(shard: &RaftGroup<M>) {
     }
 }
 
-/// Updates the findings, and steps aside or back. Returns the health of this replica.
+/// Rechecks this replica's health, and returns it. An unhealthy leader steps down.
 async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
-    let (state, status) = (&shard.0.health, shard.status());
-    let is_active = !status.is_non_member && status.role != Role::Stopped;
+    let state = &shard.0.health;
+    let status = shard.status();
+
     state.commit_times.lock().record(status.committed);
     let has_working_leader = has_working_leader(shard, &status);
-    {
-        let (applied, is_applying) = (status.applied, is_active && status.halted.is_none());
-        let mut findings = state.findings.lock();
-        findings.apply.observe(applied, is_applying && status.committed > applied);
-        let has_proposals = status.role == Role::Leader && status.last > applied;
-        findings.commit.observe(applied, is_applying && has_proposals);
-        // Leaders can follow each other for ever without committing anything.
-        findings.term.observe(status.term, true);
-        let is_unproven = findings.unserved.0.is_some()
-            && applied == findings.served_up_to
-            && findings.term.duration() < state.timers.hanging_after();
-        let is_served = has_working_leader && !is_unproven;
-        if is_served {
-            (findings.has_served, findings.served_up_to) = (true, applied);
-        }
-        // Before the first leader there is nothing to lose, and it should count at once.
-        let is_unserved = !is_served && (findings.has_served || !status.health.is_cut_off);
-        findings.unserved.observe(0, is_unserved);
-    }
+    observe_progress(state, &status, has_working_leader);
+
     let cannot_commit = cannot_commit(shard, &status);
-    if shard.0.leadership.set_silent(cannot_commit) && cannot_commit {
+    let has_changed = shard.0.leadership.set_silent(cannot_commit);
+    if has_changed && cannot_commit {
         tracing::warn!(shard = shard.0.id.0, "no route to a majority works; sending no heartbeats");
     }
+
     state.sick_peers.lock().retain(|_, (_, at)| at.elapsed() < state.timers.hanging_after());
     let own = state.own();
     let is_leader_unreachable = status.voters.contains(&shard.0.node) && cannot_reach_leader(shard);
@@ -352,7 +377,8 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
     } else {
         LeaderHealth::Failing
     };
-    let is_in_trouble = is_active
+
+    let is_in_trouble = is_active(&status)
         && (own != DiskHealth::Healthy
             || status.health.is_cut_off
             || is_leader_unreachable
@@ -362,20 +388,83 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
     } else {
         Vec::new()
     };
-    let majority = status.voters.len() / 2 + 1;
+
+    let ignores_leader =
+        is_leader_unreachable && majority_cannot_reach_leader(shard, &status, &peers);
+    let ignored_term = if ignores_leader { Some(status.term) } else { None };
+    let has_changed = shard.0.leadership.set_ignored_term(ignored_term);
+    if has_changed && ignores_leader {
+        tracing::warn!(shard = shard.0.id.0, "no majority reaches the leader; electing another");
+    }
+
+    step_down_if_needed(shard, &status, own, &peers).await;
+    own
+}
+
+/// Whether the replica is a member, and has not stopped.
+fn is_active(status: &ShardStatus) -> bool {
+    !status.is_non_member && status.role != Role::Stopped
+}
+
+fn majority(status: &ShardStatus) -> usize {
+    status.voters.len() / 2 + 1
+}
+
+/// Records whether entries are applied and committed, and whether calls can succeed.
+fn observe_progress(state: &HealthState, status: &ShardStatus, has_working_leader: bool) {
+    let applied = status.applied;
+    let is_applying = is_active(status) && status.halted.is_none();
+    let has_proposals = status.role == Role::Leader && status.last > applied;
+
+    let mut findings = state.findings.lock();
+    findings.apply.observe(applied, is_applying && status.committed > applied);
+    findings.commit.observe(applied, is_applying && has_proposals);
+
+    // Leaders can follow each other for ever without committing anything. So after an outage a new leader
+    // counts only once an entry is applied, or its term has lasted.
+    findings.term.observe(status.term, true);
+    let is_unproven = findings.unserved.since.is_some()
+        && applied == findings.served_up_to
+        && findings.term.duration() < state.timers.hanging_after();
+    let is_served = has_working_leader && !is_unproven;
+    if is_served {
+        findings.has_served = true;
+        findings.served_up_to = applied;
+    }
+
+    // The wait for the first leader is no outage, so that this leader counts at once.
+    let is_unserved = !is_served && (findings.has_served || !status.health.is_cut_off);
+    findings.unserved.observe(0, is_unserved);
+}
+
+/// Whether this replica and the peers that cannot reach the leader either are a majority.
+fn majority_cannot_reach_leader<M: Machine>(
+    shard: &RaftGroup<M>,
+    status: &ShardStatus,
+    peers: &[(u64, PeerHealth)],
+) -> bool {
     let agreeing = peers.iter().filter(|(node, peer)| {
         peer.cannot_reach_leader
             && peer.term == status.term
-            && is_better_linked(shard, &status, *node)
+            && is_better_linked(shard, status, *node)
     });
-    let shuns = is_leader_unreachable && agreeing.count() + 1 >= majority;
-    if shard.0.leadership.set_shunned_term(shuns.then_some(status.term)) && shuns {
-        tracing::warn!(shard = shard.0.id.0, "no majority reaches the leader; electing another");
-    }
+    agreeing.count() + 1 >= majority(status)
+}
+
+/// Compares this replica's health, `own`, with that of its peers. If it is too sick or is drained, it stops
+/// campaigning, and transfers its leadership. Otherwise it may campaign again.
+async fn step_down_if_needed<M: Machine>(
+    shard: &RaftGroup<M>,
+    status: &ShardStatus,
+    own: DiskHealth,
+    peers: &[(u64, PeerHealth)],
+) {
+    let state = &shard.0.health;
     let mut healthier: Vec<_> = peers.iter().filter(|(_, peer)| peer.disk < own).collect();
-    let is_majority_healthier = healthier.len() >= majority;
+    let is_majority_healthier = healthier.len() >= majority(status);
     let has_no_leader =
         status.health.is_cut_off && peers.iter().all(|(_, peer)| peer.leader.is_none());
+
     let leaderless_for = {
         let mut findings = state.findings.lock();
         // Equal disks fill together, but one may stay just above its reserve.
@@ -385,31 +474,33 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
         findings.leaderless.observe(0, has_no_leader);
         findings.leaderless.duration()
     };
-    let newer_leader = newer_leader(shard.0.node, &status, &peers);
-    shard.0.leadership.set_reported_leader(newer_leader.filter(|_| own != DiskHealth::Healthy));
 
+    // With a sick disk, Raft may be unable to store a new term, and so to learn its leader.
+    let reported_leader =
+        if own == DiskHealth::Healthy { None } else { newer_leader(shard.0.node, status, peers) };
+    shard.0.leadership.set_reported_leader(reported_leader);
+
+    // From here on, only the peers count that could take over.
     healthier.retain(|(_, peer)| {
         !peer.declines_leadership && (!peer.is_halted || status.halted.is_some())
     });
-
     let is_too_sick = is_majority_healthier
         && !healthier.is_empty()
         && leaderless_for < state.timers.hanging_after() * LEADERLESS_FACTOR;
     let is_drained =
         shard.0.leadership.is_drained() && leaderless_for < state.timers.unavailable_after();
-    if shard.0.leadership.set_stepped_aside(is_too_sick || is_drained) {
+    if shard.0.leadership.set_stepped_down(is_too_sick || is_drained) {
         shard.0.leadership.update_elections(&shard.0.raft);
     }
 
-    // When a shared fault ends, the last node to count as slow has no reason to hand over.
+    // When a shared fault ends, the last node to count as slow has no reason to transfer its leadership.
     let is_recovering = own == DiskHealth::Slow && state.disk.is_fast();
     if is_too_sick && !is_recovering && shard.is_leader() {
-        hand_over(shard, &status, &healthier).await;
+        transfer_to_healthiest(shard, status, &healthier).await;
     } else if is_drained && shard.is_active_leader() {
         // This fails until another voter has caught up.
         let _ = shard.transfer_leader(None).await;
     }
-    own
 }
 
 /// Whether calls for the shard can succeed on this node now.
@@ -436,9 +527,11 @@ fn has_working_leader<M: Machine>(shard: &RaftGroup<M>, status: &ShardStatus) ->
 /// Whether the answers of this follower do not reach the leader in time, for another reason than its
 /// own disk.
 fn cannot_reach_leader<M: Machine>(shard: &RaftGroup<M>) -> bool {
-    let Some(Leader { node, address }) = shard.leader().filter(|it| it.node != shard.0.node) else {
+    let Some(Leader { node, address }) = shard.leader() else { return false };
+    if node == shard.0.node {
         return false;
-    };
+    }
+
     let state = &shard.0.health;
     let is_too_far =
         state.of_leader(node) == LeaderHealth::CutOff && state.pessimistic() == DiskHealth::Healthy;
@@ -452,9 +545,10 @@ fn cannot_reach_leader<M: Machine>(shard: &RaftGroup<M>) -> bool {
 /// a fault that has just ended, is still better than one that stays broken.
 fn is_better_linked<M: Machine>(shard: &RaftGroup<M>, status: &ShardStatus, peer: u64) -> bool {
     let transport = &shard.0.transport;
-    let Some((_, address, _)) = status.members.iter().find(|member| member.0 == peer) else {
+    let Some(MemberStatus { address, .. }) = status.member(peer) else {
         return false;
     };
+
     let is_leader_link_stable =
         shard.leader().is_some_and(|leader| !transport.is_link_unstable(&leader.address));
     !transport.is_link_broken(address)
@@ -468,23 +562,27 @@ fn cannot_commit<M: Machine>(shard: &RaftGroup<M>, status: &ShardStatus) -> bool
     if status.role != Role::Leader || !(is_waiting || status.health.is_cut_off) {
         return false;
     }
-    let voters = status.members.iter().filter(|(node, ..)| status.voters.contains(node));
-    let reachable = voters.filter(|(node, address, _)| {
-        *node == shard.0.node || !shard.0.transport.is_link_broken(address)
+
+    let voters = status.members.iter().filter(|member| status.voters.contains(&member.node));
+    let reachable = voters.filter(|member| {
+        member.node == shard.0.node || !shard.0.transport.is_link_broken(&member.address)
     });
     reachable.count() <= status.voters.len() / 2
 }
 
 /// Transfers the leadership to the healthiest of `candidates` that has caught up.
-async fn hand_over<M: Machine>(
+async fn transfer_to_healthiest<M: Machine>(
     shard: &RaftGroup<M>,
     status: &ShardStatus,
     candidates: &[&(u64, PeerHealth)],
 ) {
-    let matched = |node: u64| status.members.iter().find(|member| member.0 == node)?.2;
     let caught_up = candidates.iter().filter(|(node, _)| check_caught_up(shard, *node).is_ok());
-    let best = caught_up.min_by_key(|(node, peer)| (peer.disk, Reverse(matched(*node))));
+    let best = caught_up.min_by_key(|(node, peer)| {
+        let matched = status.member(*node).and_then(|member| member.matched);
+        (peer.disk, Reverse(matched))
+    });
     let Some(to) = best.map(|(node, _)| *node) else { return };
+
     let result = shard.0.raft.trigger().transfer_leader(to).await;
     tracing::warn!(
         shard = shard.0.id.0,
@@ -498,8 +596,11 @@ async fn hand_over<M: Machine>(
 fn newer_leader(node: u64, status: &ShardStatus, peers: &[(u64, PeerHealth)]) -> Option<Leader> {
     let newer = peers.iter().filter(|(_, peer)| peer.term > status.term);
     let (_, leader) = newer.filter_map(|(_, peer)| Some((peer.term, peer.leader?))).max()?;
-    let (_, address, _) = status.members.iter().find(|member| member.0 == leader)?;
-    (leader != node).then(|| Leader { node: leader, address: address.clone() })
+    if leader == node {
+        return None;
+    }
+
+    Some(Leader { node: leader, address: status.member(leader)?.address.clone() })
 }
 
 /// Reports this replica's health to the other voters, and collects theirs.
@@ -509,14 +610,19 @@ async fn query_voters<M: Machine>(
     disk: DiskHealth,
     leader: LeaderHealth,
 ) -> Vec<(u64, PeerHealth)> {
-    let (node, time_limit) = (shard.0.node, shard.0.health.timers.response_timeout());
-    let others = status.members.iter().filter(|(id, _, _)| *id != node);
-    let queries =
-        others.filter(|(id, _, _)| status.voters.contains(id)).map(|(id, address, _)| async move {
-            shard.0.transport.register_peer(*id, address);
-            let request = Request::Health { node, disk, leader };
-            let body = shard.call_peer(ConnectionClass::Control, address, request, time_limit);
-            Some((*id, PeerHealth::from_bytes(&body.await.ok()?).ok()?))
-        });
+    let node = shard.0.node;
+    let time_limit = shard.0.health.timers.response_timeout();
+
+    let other_voters = status
+        .members
+        .iter()
+        .filter(|member| member.node != node && status.voters.contains(&member.node));
+    let queries = other_voters.map(|member| async move {
+        shard.0.transport.register_peer(member.node, &member.address);
+        let request = Request::Health { node, disk, leader };
+        let sent = shard.call_peer(ConnectionClass::Control, &member.address, request, time_limit);
+        let health = PeerHealth::from_bytes(&sent.await.ok()?).ok()?;
+        Some((member.node, health))
+    });
     join_all(queries).await.into_iter().flatten().collect()
 }

@@ -19,9 +19,13 @@ const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs on every replica until Raft stops. It never waits for the state machine or a disk.
 pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
-    let (raft, leadership, ticker) = (&shard.0.raft, &shard.0.leadership, shard.0.ticker);
+    let raft = &shard.0.raft;
+    let leadership = &shard.0.leadership;
+    let ticker = shard.0.ticker;
     let mut metrics = raft.server_metrics();
-    let (mut leader_since, mut next_tick) = (None, ticker.next_after(Instant::now()));
+    let mut leader_since = None;
+    let mut next_tick = ticker.next_after(Instant::now());
+
     loop {
         let (is_leader, has_leader) = {
             let metrics = metrics.borrow_and_update();
@@ -30,6 +34,7 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
         let is_following = has_leader && leadership.has_heard_leader();
         let needs_election_timer = !is_leader && !is_following && !shard.is_non_member();
         raft.runtime_config().tick(needs_election_timer);
+
         let now = Instant::now();
         if now >= next_tick {
             next_tick = ticker.next_after(now);

@@ -18,6 +18,7 @@ impl CommitTimes {
         if self.0.back().is_some_and(|(index, _)| *index >= committed) {
             return;
         }
+
         if self.0.len() == MAX_SAMPLES {
             self.0.pop_front();
         }

@@ -6,8 +6,8 @@
 //! Each shard has a preferred leader, which the topology names. If it names no voter, the voters
 //! take turns by the number of the shard's unit. The preferred leader initializes the shard, and so
 //! wins the first election. After a restart, or when an operator ends its drain, it requests the
-//! leadership once it has caught up.
-//! Then its task ends, so that it does not undo a later transfer by an operator.
+//! leadership once it has caught up. Then its task ends, so that it does not undo a later transfer
+//! by an operator.
 
 use std::time::Duration;
 
@@ -26,9 +26,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Each transfer interrupts writes briefly, so a node that keeps losing the election gives up.
 const MAX_TRANSFERS: u32 = 3;
 
-/// The voter with the turn `number`. `voters` are sorted by id.
+/// Picks a voter by round robin. `voters` are sorted by id. Returns `None` if there are none.
 pub(crate) fn nth_voter(number: u32, voters: &[u64]) -> Option<u64> {
-    voters.get(usize::try_from(number).ok()?.checked_rem(voters.len())?).copied()
+    let position = usize::try_from(number).ok()?.checked_rem(voters.len())?;
+    voters.get(position).copied()
 }
 
 /// What a node does next about one shard.
@@ -48,6 +49,7 @@ fn next_step(
         && status.halted.is_none()
         && status.repairing.is_none()
         && status.applied >= status.committed;
+
     if status.is_non_member || matches!(status.role, Role::Leader | Role::Stopped) {
         BalanceStep::Done
     } else if status.leader.is_none() || status.leader != last_leader || is_preferred.is_none() {
@@ -64,13 +66,16 @@ fn next_step(
 /// Requests the leadership if this node is the shard's preferred leader. Ends when this node leads,
 /// is not the preferred leader, is drained, or has used up [`MAX_TRANSFERS`].
 pub(super) async fn reclaim<M: Machine>(shard: &RaftGroup<M>, cluster: &dyn OutboxSink) {
-    let (mut last_leader, mut transfers) = (None, 0);
+    let mut last_leader = None;
+    let mut transfers = 0;
     // The shard's clock runs only while this node leads.
     let mut is_leading = shard.0.clock.running();
+
     while transfers < MAX_TRANSFERS && !shard.0.leadership.is_drained() {
         let status = shard.status();
         let preferred = cluster.preferred_leader(status.shard, &status.voters);
         let is_preferred = preferred.map(|node| node == shard.0.node);
+
         match (next_step(&status, is_preferred, last_leader), shard.leader()) {
             (BalanceStep::Done, _) => return,
             (BalanceStep::Request, Some(leader)) => {
@@ -79,10 +84,13 @@ pub(super) async fn reclaim<M: Machine>(shard: &RaftGroup<M>, cluster: &dyn Outb
                     .call_peer(ConnectionClass::Control, &leader.address, request, REQUEST_TIMEOUT)
                     .await;
                 tracing::debug!(shard = shard.0.id.0, ?result, "requested the leadership");
-                transfers += u32::from(result.is_ok());
+                if result.is_ok() {
+                    transfers += 1;
+                }
             }
             (BalanceStep::Request | BalanceStep::Wait, _) => {}
         }
+
         last_leader = status.leader;
         tokio::select! {
             () = shard.0.ticker.sleep(CHECK_INTERVAL) => {}

@@ -6,7 +6,7 @@ use tercet_machine::Machine;
 use super::handle::RaftGroup;
 
 impl<M: Machine> RaftGroup<M> {
-    /// A member for the log, such as "2 (queue2:7101)".
+    /// Describes a member for log messages, such as "2 (queue2:7101)".
     pub(super) fn describe(&self, node: u64) -> String {
         match self.members().into_iter().find(|(member, _)| *member == node) {
             Some((_, address)) => format!("{node} ({address})"),
@@ -24,9 +24,10 @@ pub(super) async fn log_leaders<M: Machine>(shard: &RaftGroup<M>) {
 
     while metrics.changed().await.is_ok() {
         let current = metrics.borrow_and_update().clone();
-        let Some(node) = current.current_leader.filter(|_| current.vote != last_vote) else {
+        let Some(node) = current.current_leader else { continue };
+        if current.vote == last_vote {
             continue;
-        };
+        }
 
         let leader = shard.describe(node);
         let term = current.vote.leader_id().term;

@@ -67,10 +67,10 @@ pub trait LeaderRequest: Send + Sync {
         Duration::ZERO
     }
 
-    /// Takes the time that a failed attempt has `waited` off the wait of the next one.
+    /// Subtracts the time that a failed attempt has waited from the wait of the next one.
     fn shorten_wait(&mut self, _waited: Duration) {}
 
-    /// Is asked before each pause. `false` ends the request with its last error.
+    /// Called before each pause. `false` ends the request with its last error.
     fn may_pause(&mut self) -> bool {
         true
     }
@@ -232,7 +232,7 @@ pub(crate) trait LeaderSource: Sync {
 /// An attempt without a reply.
 struct FailedAttempt<E> {
     error: E,
-    /// The node that was taken for the leader.
+    /// The node that was believed to be the leader.
     node: Option<u64>,
     cause: Cause,
 }
@@ -247,7 +247,7 @@ enum Cause {
 /// Runs a request at the leader, and retries it while that is safe and `retries` has time left.
 /// Returns the result of the last attempt.
 ///
-/// All that the leader does not need is boxed, so that its future stays small.
+/// Everything but the fast path, on which this node leads, is boxed, so that the future stays small.
 pub(crate) async fn ask_leader<R: LeaderRequest>(
     source: &impl LeaderSource,
     request: &mut R,
@@ -263,6 +263,7 @@ pub(crate) async fn ask_leader<R: LeaderRequest>(
                 Err(failed) => failed,
             },
         };
+
         Box::pin(prepare_retry(source, request, retries, failed)).await?;
     }
 }
@@ -289,6 +290,7 @@ async fn attempt_remotely<R: LeaderRequest>(
     let Some(leader) = find_leader_in_time(source, retries).await else {
         return Err(unanswered(request, NoResponse::NoLeader, None));
     };
+
     let message = request.message(retries.time_left_at(Instant::now()));
     match send(source, &leader, message, request.wait()).await {
         Ok(response) => request
@@ -350,6 +352,7 @@ async fn prepare_retry<R: LeaderRequest>(
     {
         source.forget_leader(node);
     }
+
     let is_safe = match cause {
         Cause::NotSent | Cause::Answered(ErrorClass::NotLeader) => true,
         Cause::Answered(ErrorClass::Final) => false,
@@ -361,6 +364,7 @@ async fn prepare_retry<R: LeaderRequest>(
     if !is_safe || !request.may_pause() {
         return Err(error);
     }
+
     let has_paused = retries.pause_until(source.wait_for_leader_change()).await;
     if has_paused { Ok(()) } else { Err(error) }
 }

@@ -42,8 +42,8 @@ pub(super) struct Leadership {
     exited_leader: Mutex<Option<(Vote, Instant)>>,
     /// This leader cannot commit. It sends no heartbeats, so that the others elect a new one.
     is_silent: AtomicBool,
-    /// The term of a leader that no majority reaches. This follower ignores it.
-    shunned_term: Mutex<Option<u64>>,
+    /// The term of a leader that no majority reaches. This follower ignores its messages.
+    ignored_term: Mutex<Option<u64>>,
     is_cut_off: watch::Sender<bool>,
     /// The members have reported a membership without this node.
     is_non_member: watch::Sender<bool>,
@@ -57,7 +57,7 @@ pub(super) struct Leadership {
     /// The server cannot use this replica as a leader, and would give the leadership away.
     is_unusable: AtomicBool,
     /// This replica is sick or drained, and leaves the leadership to others (see `health`).
-    has_stepped_aside: AtomicBool,
+    has_stepped_down: AtomicBool,
     /// The leader that peers report while this replica's Raft cannot store the new term.
     reported_leader: watch::Sender<Option<Leader>>,
     /// The first failure of any shard of the process.
@@ -81,14 +81,14 @@ impl Leadership {
             heartbeat_acks: Arc::default(),
             exited_leader: Mutex::new(None),
             is_silent: AtomicBool::new(false),
-            shunned_term: Mutex::new(None),
+            ignored_term: Mutex::new(None),
             is_cut_off: watch::Sender::new(false),
             is_non_member: watch::Sender::new(false),
             reported_membership: parking_lot::RwLock::default(),
             refresh: Notify::new(),
             is_drained: AtomicBool::new(false),
             is_unusable: AtomicBool::new(false),
-            has_stepped_aside: AtomicBool::new(false),
+            has_stepped_down: AtomicBool::new(false),
             reported_leader: watch::Sender::new(None),
             failed,
         }
@@ -102,12 +102,14 @@ impl Leadership {
         if let Some(leader) = self.reported_leader() {
             return Some(leader);
         }
+
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let node = metrics.current_leader?;
         if (node == self.node && self.is_cut_off()) || self.has_exited(metrics.vote) {
             return None;
         }
+
         let member = metrics.membership_config.membership().get_node(&node)?;
         Some(Leader { node, address: member.addr.clone() })
     }
@@ -167,26 +169,26 @@ impl Leadership {
 
     pub(super) fn set_drained(&self, is_drained: bool) {
         self.is_drained.store(is_drained, Ordering::Relaxed);
-        self.set_stepped_aside(is_drained);
+        self.set_stepped_down(is_drained);
     }
 
     pub(super) fn set_unusable(&self, is_unusable: bool) {
         self.is_unusable.store(is_unusable, Ordering::Relaxed);
     }
 
-    /// Whether a leader that looks for a successor should pass this replica over.
+    /// Whether a leader that looks for a successor should skip this replica.
     pub(super) fn declines_leadership(&self) -> bool {
         self.is_drained() || self.is_unusable.load(Ordering::Relaxed)
     }
 
     /// Returns whether the value has changed.
-    pub(super) fn set_stepped_aside(&self, has_stepped_aside: bool) -> bool {
-        self.has_stepped_aside.swap(has_stepped_aside, Ordering::Relaxed) != has_stepped_aside
+    pub(super) fn set_stepped_down(&self, has_stepped_down: bool) -> bool {
+        self.has_stepped_down.swap(has_stepped_down, Ordering::Relaxed) != has_stepped_down
     }
 
-    /// Whether this node has not stepped aside.
+    /// Whether this node has not stepped down.
     pub(super) fn may_lead(&self) -> bool {
-        !self.has_stepped_aside.load(Ordering::Relaxed)
+        !self.has_stepped_down.load(Ordering::Relaxed)
     }
 
     /// Lets Raft campaign only if this node is a member that may lead.
@@ -222,19 +224,23 @@ impl Leadership {
 
     /// A leader that is still heard has not exited: a firewall has refused this node's connection.
     fn has_exited(&self, vote: Vote) -> bool {
-        let exited = self.exited_leader.lock().filter(|(exited, _)| *exited == vote);
-        exited.is_some_and(|(_, since)| *self.leader_heard_at.lock() < Some(since + self.lease / 2))
+        let exited_leader = *self.exited_leader.lock();
+        let Some((exited_vote, since)) = exited_leader else { return false };
+
+        exited_vote == vote && *self.leader_heard_at.lock() < Some(since + self.lease / 2)
     }
 
-    pub(super) fn is_shunned(&self, vote: &Vote) -> bool {
-        *self.shunned_term.lock() == Some(vote.leader_id().term)
+    /// Whether messages with this vote come from a leader that no majority reaches (see `health`).
+    pub(super) fn is_ignored(&self, vote: &Vote) -> bool {
+        *self.ignored_term.lock() == Some(vote.leader_id().term)
     }
 
     /// Returns whether the value has changed.
-    pub(super) fn set_shunned_term(&self, term: Option<u64>) -> bool {
-        std::mem::replace(&mut *self.shunned_term.lock(), term) != term
+    pub(super) fn set_ignored_term(&self, term: Option<u64>) -> bool {
+        std::mem::replace(&mut *self.ignored_term.lock(), term) != term
     }
 
+    /// Whether this leader has stopped sending heartbeats, because it cannot commit.
     pub(super) fn is_silent(&self) -> bool {
         self.is_silent.load(Ordering::Relaxed)
     }
@@ -294,7 +300,10 @@ impl Leadership {
     /// Whether Raft has failed. As a side effect, a failure is reported to the process.
     pub(super) fn has_failed(&self, raft: &Raft<Config, ApplyLoop>) -> bool {
         let state = raft.metrics().borrow_watched().running_state.clone();
-        state.is_err_and(|fatal| self.report_fatal(&fatal))
+        match state {
+            Ok(()) => false,
+            Err(fatal) => self.report_fatal(&fatal),
+        }
     }
 
     /// Reports why Raft has ended, unless it was a requested stop. Returns whether it is a failure.
@@ -303,6 +312,7 @@ impl Leadership {
         if matches!(fatal, Fatal::Stopped) {
             return false;
         }
+
         self.failed.send_if_modified(|failed| {
             let is_first = failed.is_none();
             if is_first {

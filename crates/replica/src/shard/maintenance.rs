@@ -34,10 +34,14 @@ const SYNCHRONIZE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs on every replica until Raft stops.
 pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
-    let (mut next_comparison_at, mut retention) = (Instant::now(), Retention::default());
-    let (mut metrics, mut applied) = (shard.0.raft.server_metrics(), shard.applied_index());
+    let mut next_comparison_at = Instant::now();
+    let mut retention = Retention::default();
+    let mut metrics = shard.0.raft.server_metrics();
+    let mut applied = shard.applied_index();
+    let mut is_leader = false;
     // A leader is idle if no entry was applied and no timer expires soon. It then polls less often.
-    let (mut is_leader, mut is_idle) = (false, false);
+    let mut is_idle = false;
+
     loop {
         let pause = async {
             if is_leader && !is_idle {
@@ -62,15 +66,19 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
         {
             return;
         }
+
         retention.run_due(&shard).await;
+
         // The role is read from the server metrics, which wake this task. openraft updates its
         // other metrics a moment later, so they could still show the old role.
-        (is_leader, is_idle) = (metrics.borrow_watched().state.is_leader(), false);
+        is_leader = metrics.borrow_watched().state.is_leader();
+        is_idle = false;
         if !is_leader {
             shard.0.clock.set_running(false);
             learn_time(&shard).await;
             continue;
         }
+
         if !shard.0.clock.is_running() && !start_clock(&shard).await {
             continue;
         }
@@ -80,9 +88,12 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
         }
         shard.0.clock.set_running(true);
         record_time(&shard).await;
+
         let is_unchanged = !applied.borrow_and_update().has_changed();
-        let is_held = shard.is_restored() && !M::RUNS_TIMERS_WHILE_HELD;
-        is_idle = is_held || !shard.is_active_leader() || (is_unchanged && !expires_soon(&shard));
+        let are_timers_stopped = shard.is_restored() && !M::RUNS_TIMERS_BEFORE_ACTIVATION;
+        is_idle = are_timers_stopped
+            || !shard.is_active_leader()
+            || (is_unchanged && !expires_soon(&shard));
         if !is_idle {
             propose_due(&shard).await;
         }
@@ -97,7 +108,9 @@ impl<M: Machine> RaftGroup<M> {
         if !self.is_active_leader() || !synchronize_clock(self).await {
             return false;
         }
-        if let (_, Some(_announcement)) = self.0.clock.stamp() {
+
+        let (_, announcement) = self.0.clock.stamp();
+        if announcement.is_some() {
             record_time(self).await;
         }
         propose_due(self).await
@@ -113,10 +126,12 @@ async fn start_clock<M: Machine>(shard: &RaftGroup<M>) -> bool {
     if shard.0.leadership.is_silent() {
         return false;
     }
+
     let barrier = shard.0.raft.ensure_linearizable(ReadPolicy::ReadIndex);
     if !matches!(tokio::time::timeout(BARRIER_TIMEOUT, barrier).await, Ok(Ok(_))) {
         return false;
     }
+
     shard.0.clock.restart(shard.0.state.machine_time());
     synchronize_clock(shard).await
 }
@@ -130,7 +145,7 @@ fn shard_time<M: Machine>(shard: &RaftGroup<M>) -> ShardTime {
     }
 }
 
-/// Takes the leader's cluster time, unless this node has a confirmed one that is not outdated.
+/// Adopts the leader's cluster time, unless this node has a confirmed one that is not outdated.
 async fn learn_time<M: Machine>(shard: &RaftGroup<M>) {
     let clock = shard.0.clock.cluster_clock();
     if !clock.observe_epoch(shard.0.state.time_epoch())
@@ -158,10 +173,12 @@ async fn record_time<M: Machine>(shard: &RaftGroup<M>) {
     let (now, announcement) = shard.0.clock.stamp();
     let last_entry = shard.0.state.read_host().now();
     let is_old = last_entry.0 > 0 && now.since(last_entry) > KEEP_ALIVE_INTERVAL_MS;
-    let must_resume = shard.0.state.recovery().must_resume();
-    if !(is_old || must_resume || announcement.is_some()) || !shard.is_active_leader() {
+    let must_continue = shard.0.state.recovery().must_continue_from_copy();
+    let needs_entry = is_old || must_continue || announcement.is_some();
+    if !needs_entry || !shard.is_active_leader() {
         return;
     }
+
     let keep_alive = shard.submit(RequestId::NONE, Command::System(SystemCommand::KeepAlive {}));
     if while_leader(shard, keep_alive).await
         && let Some(command) = announcement
@@ -183,6 +200,7 @@ async fn propose_due<M: Machine>(shard: &RaftGroup<M>) -> bool {
     if shard.0.expects_timer_source && shard.0.timer_source.get().is_none() {
         return false;
     }
+
     for _ in 0..MAX_TIMER_COMMANDS_PER_ROUND {
         let now = shard.0.clock.now();
         let due = shard.with_host(|host, rows| match shard.0.timer_source.get() {
@@ -192,6 +210,7 @@ async fn propose_due<M: Machine>(shard: &RaftGroup<M>) -> bool {
         if let Some(source) = shard.0.timer_source.get() {
             source.confirm();
         }
+
         match due {
             Ok(Some(command)) => {
                 if !while_leader(shard, shard.propose(RequestId::NONE, &command)).await {
@@ -231,8 +250,10 @@ async fn synchronize_clock<M: Machine>(shard: &RaftGroup<M>) -> bool {
         let metrics = metrics.borrow_watched();
         voter_addresses(&metrics.membership_config, shard.0.node)
     };
+
     let clock = shard.0.clock.cluster_clock();
     clock.observe_epoch(shard.0.state.time_epoch());
+
     let others = voters.iter().filter(|(node, _)| *node != shard.0.node);
     let requests =
         others.map(|(_, address)| exchange_clocks(&*shard.0.transport, shard.0.id, address, clock));
@@ -241,15 +262,23 @@ async fn synchronize_clock<M: Machine>(shard: &RaftGroup<M>) -> bool {
     if requests.len() < voters.len() {
         readings.add_own();
     }
+
     let tie_break_deadline = Instant::now() + TIE_BREAK_TIMEOUT;
     while !readings.is_conclusive() {
-        let answer = match readings.has_majority() {
-            true => timeout_at(tie_break_deadline, requests.next()).await.ok().flatten(),
-            false => requests.next().await,
+        let answer = if readings.has_majority() {
+            timeout_at(tie_break_deadline, requests.next()).await.ok().flatten()
+        } else {
+            requests.next().await
         };
-        let Some(report) = answer else { break };
-        report.into_iter().for_each(|report| readings.add(report.time_ms));
+        match answer {
+            Some(Some(report)) => readings.add(report.time_ms),
+            // This voter did not answer.
+            Some(None) => {}
+            // All requests have ended, or the time is up.
+            None => break,
+        }
     }
+
     shard.0.clock.synchronize(&readings, shard_time(shard))
 }
 
@@ -259,8 +288,8 @@ async fn synchronize_clock<M: Machine>(shard: &RaftGroup<M>) -> bool {
 fn voter_addresses(stored: &StoredMembership, leader: u64) -> Vec<(u64, String)> {
     let membership = stored.membership();
     let voters = membership.get_joint_config().iter().max_by_key(|set| set.contains(&leader));
-    let with_address = |node: &u64| Some((*node, membership.get_node(node)?.addr.clone()));
-    voters.into_iter().flatten().filter_map(with_address).collect()
+    let voters = voters.into_iter().flatten();
+    voters.filter_map(|node| Some((*node, membership.get_node(node)?.addr.clone()))).collect()
 }
 
 #[cfg(test)]

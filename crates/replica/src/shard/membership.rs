@@ -66,7 +66,7 @@ pub enum MemberChange {
 }
 
 impl MemberChange {
-    /// The change that takes the vote of `node`, and its replica unless `keep_as_learner`.
+    /// The change that removes `node` from the voters. It also loses its replica, unless `keep_as_learner`.
     #[must_use]
     pub const fn removal(node: u64, keep_as_learner: bool, is_lost: bool) -> Self {
         match (keep_as_learner, is_lost) {
@@ -176,6 +176,7 @@ impl MemberProgress {
             heartbeat.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < ALIVE_WITHIN));
         let matched = metrics.replication.iter().flatten();
         let matched = matched.filter_map(|(node, log_id)| Some((*node, log_id.as_ref()?.index)));
+
         Self {
             node,
             last_index: metrics.last_log_index.unwrap_or(0),
@@ -222,6 +223,7 @@ impl MemberProgress {
             }
             None => {}
         }
+
         if address.is_empty() || address.len() > MAX_NODE_ADDRESS_BYTES {
             return Err(MemberError::Invalid(format!(
                 "an address must have 1 to {MAX_NODE_ADDRESS_BYTES} bytes"
@@ -235,6 +237,7 @@ impl MemberProgress {
         if self.addresses.len() >= MAX_MEMBERS {
             return Err(MemberError::Invalid(format!("a shard has at most {MAX_MEMBERS} members")));
         }
+
         Ok(Some(ChangeMembers::AddNodes([(node, BasicNode { addr: address.to_owned() })].into())))
     }
 
@@ -248,6 +251,7 @@ impl MemberProgress {
         if !self.addresses.contains_key(&node) {
             return Err(MemberError::NotMember { node });
         }
+
         self.check_majority(&self.voters.iter().copied().chain([node]).collect())?;
         Ok(Some(ChangeMembers::AddVoterIds([node].into())))
     }
@@ -293,6 +297,7 @@ impl MemberProgress {
         if node == self.node {
             return Err(MemberError::IsLeader { node });
         }
+
         let remaining: BTreeSet<u64> =
             self.voters.iter().copied().filter(|voter| *voter != node).collect();
         if remaining.len() < min_voters {
@@ -345,46 +350,75 @@ pub(super) async fn change<M: Machine>(
         let keep_as_learner = true;
         propose_change(shard, ChangeMembers::ReplaceAllVoters(voters), keep_as_learner).await?;
     }
+
     let Some(raft_change) = member_progress(shard)?.plan(&change)? else { return Ok(()) };
     wait_until_caught_up(shard, &change).await?;
-    if let MemberChange::Add { node, address } = &change {
-        shard.0.transport.register_peer(*node, address);
-        let required = shard.0.state.metadata.level.current().0;
-        let supported = hello_at(shard, address).await.map(|hello| hello.max_feature_level.0);
-        // Every node joins the directory first, so the other shards rely on its check.
-        if supported.is_none()
-            && shard.0.id == ShardId::DIRECTORY
-            && required > FeatureLevel::FIRST.0
-        {
-            return Err(MemberError::UnknownRelease { node: *node });
+
+    match &change {
+        MemberChange::Add { node, address } => check_new_node(shard, *node, address).await?,
+        MemberChange::Demote { node } | MemberChange::Remove { node } => {
+            check_not_needed_after_halt(shard, *node).await?;
         }
-        if let Some(supported) = supported.filter(|supported| *supported < required) {
-            return Err(MemberError::Invalid(format!(
-                "the node at {address} runs an older release: it supports feature levels up to \
-                 {supported}, but the cluster has {required}"
-            )));
-        }
-        if membership_at(shard, address).await.is_some() {
-            return Err(MemberError::StaleReplica { node: *node });
-        }
+        MemberChange::Promote { .. } | MemberChange::RemoveLost { .. } => {}
     }
-    if let MemberChange::Demote { node } | MemberChange::Remove { node } = &change
-        && let Some(halted) = shard.0.state.required_index()
-        && let Some(address) = member_progress(shard)?.addresses.get(node)
-        && hello_at(shard, address).await.is_some_and(|hello| hello.applied >= halted.0)
-    {
-        // Only a leader sends snapshots, and only a voter can lead.
-        let next_step = match shard.status().voters.contains(node) {
-            true => "the halted replicas will get its snapshot",
-            false => "it must be promoted to a voter to send its snapshot",
-        };
-        return Err(MemberError::Invalid(format!(
-            "node {node} has applied entry {}, at which the leader is halted, and {next_step}",
-            halted.0
-        )));
-    }
+
     tracing::info!(shard = shard.0.id.0, ?change, "changing the membership");
     propose_change(shard, raft_change, matches!(change, MemberChange::Demote { .. })).await
+}
+
+/// Fails if a node that is to be added runs too old a release, or still has an old replica of the shard.
+async fn check_new_node<M: Machine>(
+    shard: &RaftGroup<M>,
+    node: u64,
+    address: &str,
+) -> Result<(), MemberError> {
+    shard.0.transport.register_peer(node, address);
+    let required = shard.0.state.metadata.level.current().0;
+    let supported = hello_at(shard, address).await.map(|hello| hello.max_feature_level.0);
+
+    // Every node joins the directory first, so the other shards rely on its check.
+    if supported.is_none() && shard.0.id == ShardId::DIRECTORY && required > FeatureLevel::FIRST.0 {
+        return Err(MemberError::UnknownRelease { node });
+    }
+    if let Some(supported) = supported
+        && supported < required
+    {
+        return Err(MemberError::Invalid(format!(
+            "the node at {address} runs an older release: it supports feature levels up to \
+             {supported}, but the cluster has {required}"
+        )));
+    }
+
+    if membership_at(shard, address).await.is_some() {
+        return Err(MemberError::StaleReplica { node });
+    }
+    Ok(())
+}
+
+/// Fails if this leader is halted at an entry that `node` has applied. The halted replicas need its snapshot.
+async fn check_not_needed_after_halt<M: Machine>(
+    shard: &RaftGroup<M>,
+    node: u64,
+) -> Result<(), MemberError> {
+    let Some(halted) = shard.0.state.required_index() else { return Ok(()) };
+    let progress = member_progress(shard)?;
+    let Some(address) = progress.addresses.get(&node) else { return Ok(()) };
+
+    let has_applied = hello_at(shard, address).await.is_some_and(|hello| hello.applied >= halted.0);
+    if !has_applied {
+        return Ok(());
+    }
+
+    // Only a leader sends snapshots, and only a voter can lead.
+    let next_step = if shard.status().voters.contains(&node) {
+        "the halted replicas will get its snapshot"
+    } else {
+        "it must be promoted to a voter to send its snapshot"
+    };
+    Err(MemberError::Invalid(format!(
+        "node {node} has applied entry {}, at which the leader is halted, and {next_step}",
+        halted.0
+    )))
 }
 
 /// Waits for one round. Fails if a member that `change` relies on has not caught up in it.
@@ -395,6 +429,7 @@ async fn wait_until_caught_up<M: Machine>(
     let at_start = member_progress(shard)?;
     let nodes = at_start.must_be_caught_up(change);
     let end = Instant::now() + shard.0.health.timers().catch_up_round();
+
     loop {
         let progress = member_progress(shard)?;
         let result =
@@ -435,6 +470,7 @@ pub(super) async fn best_successor<M: Machine>(shard: &RaftGroup<M>) -> Option<u
     let progress = member_progress(shard).ok()?;
     let mut successors = progress.successors();
     successors.sort_by_cached_key(|node| shard.0.health.of_peer(*node));
+
     for node in successors {
         let address = progress.addresses.get(&node)?;
         if hello_at(shard, address).await.is_some_and(|hello| !hello.declines_leadership) {
@@ -453,9 +489,13 @@ pub(super) fn check_caught_up<M: Machine>(
     if !progress.voters.contains(&node) {
         return Err(MemberError::NotMember { node });
     }
+
     let matched = progress.matched.get(&node).copied().unwrap_or(0);
     let is_behind = shard.0.health.is_behind(matched) || !progress.alive.contains(&node);
-    progress.check_stored(node, if is_behind { u64::MAX } else { 0 })
+
+    // No member has stored `u64::MAX`, and every member with a copy has stored index 0.
+    let required_index = if is_behind { u64::MAX } else { 0 };
+    progress.check_stored(node, required_index)
 }
 
 /// Proposes a change to Raft. With `keep_as_learner`, a removed voter stays in the shard as a
@@ -466,12 +506,9 @@ async fn propose_change<M: Machine>(
     keep_as_learner: bool,
 ) -> Result<(), MemberError> {
     // Boxed: openraft's futures nest deeply.
-    match timeout(
-        CHANGE_TIMEOUT,
-        Box::pin(shard.0.raft.change_membership(raft_change, keep_as_learner)),
-    )
-    .await
-    {
+    let changed = Box::pin(shard.0.raft.change_membership(raft_change, keep_as_learner));
+
+    match timeout(CHANGE_TIMEOUT, changed).await {
         Err(_) => Err(MemberError::Unknown("no reply in time".to_owned())),
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(match error.api_error() {

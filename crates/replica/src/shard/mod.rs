@@ -54,5 +54,5 @@ pub(crate) use peer_queries::{exchange_clocks, hello_members, lacks_replica, mem
 pub(crate) use proposer::ProposalResult;
 pub(crate) use recovery::RecoveryPlan;
 pub(crate) use status::ShardControl;
-pub use status::{Role, ShardStatus};
+pub use status::{MemberStatus, Role, ShardStatus};
 pub use urgency::Urgency;

@@ -23,6 +23,7 @@ use super::leadership::Leadership;
 use super::membership::MemberError;
 use super::outbox_relay::{OutboxBackoffs, OutboxSink};
 use super::proposer::Proposer;
+use super::rejoin_check::HelloResult;
 use super::repair::PeerLogReader;
 use super::rpc_handler::RpcHandler;
 use super::write_pause::InFlightSlots;
@@ -79,17 +80,9 @@ impl ShardSetup {
     pub(crate) async fn open<M: Machine>(self) -> Result<RaftGroup<M>, StartError> {
         let log = self.log.clone();
         let log_state = log.state();
-        let load =
-            || AppliedState::<M>::load(self.id, Arc::clone(&self.rows), self.metadata.clone());
-        let state = run_in_place(load).map_err(|error| StartError::load(self.id, &error))?;
-        // Rows from a backup or a snapshot can have a higher feature level than the identity file
-        // of the data directory records, so the file is updated.
-        self.metadata.adopt_level(state.feature_level())?;
-        state
-            .relocated_index
-            .store(log_state.purged.as_ref().map_or(0, |id| id.index), Ordering::Relaxed);
-        let state = Arc::new(state);
-        self.clock.observe_epoch(state.read_host().time_epoch());
+        let purged_index = log_state.purged.as_ref().map_or(0, |id| id.index);
+        let state = self.load_state::<M>(purged_index)?;
+
         let last_index = log_state.last.as_ref().map(|id| id.index);
         let is_blank = log_state.last.is_none() && log_state.vote.is_none();
         // A node that was down while a shard was added is a blank voter. The directory shows that
@@ -107,6 +100,47 @@ impl ShardSetup {
             Arc::new(Leadership::new(self.id, self.node, self.timers, self.failed.clone()));
         let raft =
             self.start_raft(Arc::clone(&state) as Arc<dyn Applier>, &log, &leadership).await?;
+        let (shard, proposer) = self.build_group(raft, state, log, leadership);
+
+        self.router.add(self.id, Arc::new(RpcHandler::new(shard.clone())));
+        let mut tasks = vec![tercet_runtime::spawn(proposer.run(shard.0.closed.subscribe()))];
+        tasks.extend(self.spawn_tasks(&shard));
+        // A replica that was deleted keeps its vote, and must not initialize the shard again.
+        let has_only_voted = last_index.is_none() && log_state.cleared.is_none();
+        if is_blank || (has_only_voted && self.outbox_sink.is_placed(self.id)) {
+            tasks.push(tercet_runtime::spawn(self.bootstrap(shard.clone())));
+        }
+
+        *shard.0.tasks.lock() = tasks;
+        Ok(shard)
+    }
+
+    /// Loads the state machine from the rows. `purged_index` is the last entry that the log has dropped.
+    fn load_state<M: Machine>(
+        &self,
+        purged_index: u64,
+    ) -> Result<Arc<AppliedState<M>>, StartError> {
+        let state = run_in_place(|| {
+            AppliedState::<M>::load(self.id, Arc::clone(&self.rows), self.metadata.clone())
+        })
+        .map_err(|error| StartError::load(self.id, &error))?;
+
+        // Rows from a backup or a snapshot can have a higher feature level than the identity file
+        // of the data directory records, so the file is updated.
+        self.metadata.adopt_level(state.feature_level())?;
+        state.relocated_index.store(purged_index, Ordering::Relaxed);
+        self.clock.observe_epoch(state.read_host().time_epoch());
+        Ok(Arc::new(state))
+    }
+
+    /// Builds the shard's handle, and the proposer that serves it. No task is started.
+    fn build_group<M: Machine>(
+        &self,
+        raft: Raft<Config, ApplyLoop>,
+        state: Arc<AppliedState<M>>,
+        log: ShardLog,
+        leadership: Arc<Leadership>,
+    ) -> (RaftGroup<M>, Proposer) {
         let clock = Arc::new(MachineClock::new(Arc::clone(&self.clock)));
         let (proposals, proposal_receiver) = mpsc::channel(MAX_PROPOSALS_WAITING);
         let in_flight = InFlightSlots::default();
@@ -119,6 +153,7 @@ impl ShardSetup {
             pending: VecDeque::new(),
             in_flight: in_flight.clone(),
         };
+
         let shard = RaftGroup(Arc::new(ShardInner {
             id: self.id,
             node: self.node,
@@ -142,33 +177,25 @@ impl ShardSetup {
             timer_source: std::sync::OnceLock::new(),
             expects_timer_source: self.expects_timer_source,
         }));
-        self.router.add(self.id, Arc::new(RpcHandler::new(shard.clone())));
-        let mut tasks = vec![tercet_runtime::spawn(proposer.run(shard.0.closed.subscribe()))];
-        tasks.extend(self.spawn_tasks(&shard));
-        // A replica that was deleted keeps its vote, and must not begin the shard again.
-        let has_only_voted = last_index.is_none() && log_state.cleared.is_none();
-        if is_blank || (has_only_voted && self.outbox_sink.is_placed(self.id)) {
-            tasks.push(tercet_runtime::spawn(self.bootstrap(shard.clone())));
-        }
-        *shard.0.tasks.lock() = tasks;
-        Ok(shard)
+        (shard, proposer)
     }
 
     fn spawn_tasks<M: Machine>(&self, shard: &RaftGroup<M>) -> [tokio::task::JoinHandle<()>; 9] {
-        let sink = || Arc::clone(&self.outbox_sink);
+        let sink = &self.outbox_sink;
         [
             tercet_runtime::spawn(heartbeat::run(shard.clone())),
             tercet_runtime::spawn(health::run(shard.clone())),
             tercet_runtime::spawn(maintenance::run(shard.clone())),
             tercet_runtime::spawn(fast_failover::run(shard.clone())),
             tercet_runtime::spawn(repair::run(shard.clone())),
-            tercet_runtime::spawn(feature_level::run(
-                shard.clone(),
-                self.outbox_sink.is_placed(self.id),
-            )),
+            tercet_runtime::spawn(feature_level::run(shard.clone(), sink.is_placed(self.id))),
             tercet_runtime::spawn(halt::run(shard.clone())),
-            tercet_runtime::spawn(outbox_relay::run(shard.clone(), sink())),
-            tercet_runtime::spawn(removal::run(shard.clone(), self.nodes.clone(), sink())),
+            tercet_runtime::spawn(outbox_relay::run(shard.clone(), Arc::clone(sink))),
+            tercet_runtime::spawn(removal::run(
+                shard.clone(),
+                self.nodes.clone(),
+                Arc::clone(sink),
+            )),
         ]
     }
 
@@ -181,21 +208,22 @@ impl ShardSetup {
         log: &ShardLog,
         leadership: &Leadership,
     ) -> BoxFuture<'static, Result<Raft<Config, ApplyLoop>, StartError>> {
-        let (transport, catch_up) = (Arc::clone(&self.transport), Arc::clone(&self.catch_up));
-        let (last_index, purge_limit, heartbeat_acks) =
-            (log.last_index(), log.purge_limit(), leadership.heartbeat_acks());
         let peers = Peers {
             shard: self.id,
-            transport,
-            last_index,
-            purge_limit,
-            catch_up,
-            heartbeat_acks,
+            transport: Arc::clone(&self.transport),
+            last_index: log.last_index(),
+            purge_limit: log.purge_limit(),
+            catch_up: Arc::clone(&self.catch_up),
+            heartbeat_acks: leadership.heartbeat_acks(),
             heartbeat_timeout: self.timers.response_timeout(),
         };
-        let (node, config, log) = (self.node, self.raft_config(), log.clone());
+        let node = self.node;
+        let config = self.raft_config();
+        let log = log.clone();
+
         Box::pin(async move {
-            let (config, apply_loop) = (Arc::new(config?), ApplyLoop::new(state, log.clone()));
+            let config = Arc::new(config?);
+            let apply_loop = ApplyLoop::new(state, log.clone());
             let raft = Raft::build(node, config, peers, log, apply_loop).await;
             let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
             raft.run();
@@ -238,15 +266,18 @@ impl ShardSetup {
         let mut pause = if self.nodes.len() == 1 { Duration::ZERO } else { BOOTSTRAP_INTERVAL };
         let opened = tokio::time::Instant::now();
         loop {
-            tokio::time::sleep(std::mem::replace(&mut pause, BOOTSTRAP_INTERVAL)).await;
+            tokio::time::sleep(pause).await;
+            pause = BOOTSTRAP_INTERVAL;
             if !shard.status().members.is_empty() || shard.0.proposals.is_closed() {
                 return;
             }
+
             let configured = self.nodes.keys().copied().collect();
             let Some(mut first) = self.outbox_sink.first_members(self.id, configured) else {
                 continue;
             };
             first.sort_unstable();
+
             let is_placed = self.outbox_sink.is_placed(self.id);
             let is_overdue = is_placed && opened.elapsed() > BOOTSTRAP_TIMEOUT;
             if !is_overdue && self.outbox_sink.preferred_leader(self.id, &first) != Some(self.node)
@@ -259,6 +290,7 @@ impl ShardSetup {
             if !first.contains(&self.node) {
                 return;
             }
+
             let (mut nodes, others): (BTreeMap<_, _>, _) =
                 self.known_nodes().into_iter().partition(|(node, _)| first.contains(node));
             let mut answers = self.hello(nodes.clone()).await;
@@ -274,17 +306,15 @@ impl ShardSetup {
             if !is_complete {
                 continue;
             }
+
             if self.id == ShardId::DIRECTORY {
                 // Its leader adds the other nodes as learners.
-                let own = Candidate::empty(self.node, self.metadata.zone.to_string());
-                let peers = answers.into_iter();
-                let peers =
-                    peers.filter_map(|peer| Some(Candidate::empty(peer.node, peer.hello?.zone)));
-                let voters = directory_voters(&[own].into_iter().chain(peers).collect::<Vec<_>>());
+                let voters = self.first_directory_voters(answers);
                 nodes.retain(|node, _| voters.contains(node));
             }
             let members: BTreeMap<u64, BasicNode> =
                 nodes.into_iter().map(|(node, addr)| (node, BasicNode { addr })).collect();
+
             // Without a directory several nodes initialize shards at once, and could not agree on an id.
             let cluster_id = match self.id {
                 ShardId::DIRECTORY => ClusterId::first(rng::random_u64()),
@@ -308,5 +338,17 @@ impl ShardSetup {
                 }
             }
         }
+    }
+
+    /// Chooses the first voters of the directory, by their zones, from this node and those that have answered.
+    fn first_directory_voters(&self, answers: Vec<HelloResult>) -> Vec<u64> {
+        let mut candidates = vec![Candidate::empty(self.node, self.metadata.zone.to_string())];
+        for peer in answers {
+            if let Some(hello) = peer.hello {
+                candidates.push(Candidate::empty(peer.node, hello.zone));
+            }
+        }
+
+        directory_voters(&candidates)
     }
 }

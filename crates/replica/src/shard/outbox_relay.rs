@@ -51,7 +51,10 @@ impl OutboxBackoff {
     /// The backoff after a failed delivery. `last_pause` is set if the previous delivery failed
     /// too.
     fn after(last_pause: Option<Duration>, reason: String) -> Self {
-        let pause = last_pause.map_or(RETRY_PAUSE, |pause| (pause * 2).min(MAX_RETRY_PAUSE));
+        let pause = match last_pause {
+            Some(pause) => (pause * 2).min(MAX_RETRY_PAUSE),
+            None => RETRY_PAUSE,
+        };
         Self { reason, pause, until: Instant::now() + pause }
     }
 }
@@ -89,8 +92,12 @@ pub(crate) trait OutboxSink: Send + Sync + 'static {
     }
 }
 
-/// A stream that is due, and its last pause if its previous delivery failed.
-type DueStream = (Destination, Option<Duration>);
+/// A stream that has records, and is not in a backoff.
+struct DueStream {
+    target: Destination,
+    /// The last backoff, if the previous delivery failed.
+    last_pause: Option<Duration>,
+}
 
 /// Runs on every replica, and delivers while it leads.
 pub(super) async fn run<M: Machine>(shard: RaftGroup<M>, sink: Arc<dyn OutboxSink>) {
@@ -99,6 +106,7 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>, sink: Arc<dyn OutboxSin
     let mut rounds: FuturesUnordered<BoxFuture<'_, ShardId>> = FuturesUnordered::new();
     let mut busy_targets: BTreeSet<ShardId> = BTreeSet::new();
     let mut clock_running = shard.0.clock.running();
+
     loop {
         // `outbox_ready` is notified after each applied batch if the outbox has records. A new
         // leader becomes active when its clock starts.
@@ -114,6 +122,7 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>, sink: Arc<dyn OutboxSin
                 shard.with_host(|host, _| host.has_outbox_records())
             }
         };
+
         if !shard.is_active_leader() {
             shard.0.outbox_backoffs.lock().clear();
             continue;
@@ -135,6 +144,7 @@ fn due_streams<M: Machine>(
     let now = Instant::now();
     let mut outbox_backoffs = shard.0.outbox_backoffs.lock();
     outbox_backoffs.retain(|target, _| targets.binary_search(target).is_ok());
+
     let mut due: BTreeMap<ShardId, Vec<DueStream>> = BTreeMap::new();
     for target in targets {
         let backoff = outbox_backoffs.get(&target);
@@ -143,7 +153,7 @@ fn due_streams<M: Machine>(
             && backoff.is_none_or(|backoff| backoff.until <= now)
         {
             let last_pause = backoff.map(|backoff| backoff.pause);
-            due.entry(target.shard).or_default().push((target, last_pause));
+            due.entry(target.shard).or_default().push(DueStream { target, last_pause });
         }
     }
     due
@@ -157,28 +167,37 @@ async fn deliver_round<M: Machine>(
     target_shard: ShardId,
     streams: Vec<DueStream>,
 ) -> ShardId {
-    let deliver = |(target, last_pause): DueStream| async move {
-        match deliver_stream(shard, sink, target, last_pause.is_some()).await {
-            Ok(()) => {
-                shard.0.outbox_backoffs.lock().remove(&target);
-            }
-            Err(reason) => {
-                tracing::debug!(
-                    source = shard.0.id.0,
-                    target = target.shard.0,
-                    %reason,
-                    "an outbox delivery failed"
-                );
-                shard
-                    .0
-                    .outbox_backoffs
-                    .lock()
-                    .insert(target, OutboxBackoff::after(last_pause, reason.to_string()));
-            }
-        }
-    };
-    futures::stream::iter(streams).for_each_concurrent(OUTBOX_STREAMS_AT_ONCE, deliver).await;
+    futures::stream::iter(streams)
+        .for_each_concurrent(OUTBOX_STREAMS_AT_ONCE, |stream| {
+            deliver_or_back_off(shard, sink, stream)
+        })
+        .await;
     target_shard
+}
+
+/// Delivers once on a stream. A failure begins or extends its backoff, and a success ends it.
+async fn deliver_or_back_off<M: Machine>(
+    shard: &RaftGroup<M>,
+    sink: &dyn OutboxSink,
+    stream: DueStream,
+) {
+    let DueStream { target, last_pause } = stream;
+
+    match deliver_stream(shard, sink, target, last_pause.is_some()).await {
+        Ok(()) => {
+            shard.0.outbox_backoffs.lock().remove(&target);
+        }
+        Err(reason) => {
+            tracing::debug!(
+                source = shard.0.id.0,
+                target = target.shard.0,
+                %reason,
+                "an outbox delivery failed"
+            );
+            let mut backoffs = shard.0.outbox_backoffs.lock();
+            backoffs.insert(target, OutboxBackoff::after(last_pause, reason.to_string()));
+        }
+    }
 }
 
 /// Delivers the next records of one stream, and acknowledges those that the target has applied.
@@ -197,6 +216,7 @@ async fn deliver_stream<M: Machine>(
     })?;
     let Some(first) = records.first().map(|record| record.sequence) else { return Ok(()) };
     let last = records.last().map_or(first, |record| record.sequence);
+
     let records: Vec<_> = records.into_iter().map(|record| record.bytes).collect();
     let can_defer = !is_retry && records.iter().all(M::can_defer);
     let deliver = SystemCommand::Deliver {
@@ -208,12 +228,17 @@ async fn deliver_stream<M: Machine>(
     };
     let urgency = if can_defer { Urgency::Deferred } else { Urgency::Awaited };
     let delivery = sink.deliver(target.shard, deliver, urgency).await?;
+
     if delivery.applied >= first {
         let urgency = if can_defer { Urgency::Deferred } else { Urgency::Background };
         // After a recovery the target may have applied later records of the former incarnation.
         shard.acknowledge(target, delivery.applied.min(last), urgency).await?;
     }
-    delivery.refused.map_or(Ok(()), |text| Err(ShardError::Refused(text)))
+
+    match delivery.refused {
+        Some(text) => Err(ShardError::Refused(text)),
+        None => Ok(()),
+    }
 }
 
 /// Proposes a delivery to a shard of this process, through its leader.
@@ -249,7 +274,7 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// An acknowledgement is cheaper if it waits to share a log entry with later commands. But the
-    /// round does not end until it is applied, so `urgency` holds only if nothing else waits for the round.
+    /// round does not end until it is applied, so `urgency` is used only if nothing else waits for the round.
     async fn acknowledge(
         &self,
         target: Destination,
@@ -261,6 +286,7 @@ impl<M: Machine> RaftGroup<M> {
         streams.retain(|status| status.target.shard == target.shard);
         let has_more =
             streams.iter().any(|it| it.target == target && it.first + it.waiting > upto + 1);
+
         let acknowledged = if streams.len() > OUTBOX_STREAMS_AT_ONCE || has_more {
             self.submit(RequestId::NONE, acknowledge).await
         } else {
@@ -273,10 +299,11 @@ impl<M: Machine> RaftGroup<M> {
     #[must_use]
     pub fn outbox_backlog(&self) -> Vec<OutboxStreamStatus> {
         let outbox_backoffs = self.0.outbox_backoffs.lock();
-        let reason = |status: &OutboxStatus| {
-            outbox_backoffs.get(&status.target).map(|backoff| backoff.reason.clone())
-        };
-        let stream_status = |status| OutboxStreamStatus { refused: reason(&status), status };
-        self.outbox_status().into_iter().map(stream_status).collect()
+
+        let streams = self.outbox_status().into_iter().map(|status| {
+            let refused = outbox_backoffs.get(&status.target).map(|backoff| backoff.reason.clone());
+            OutboxStreamStatus { status, refused }
+        });
+        streams.collect()
     }
 }

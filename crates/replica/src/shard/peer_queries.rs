@@ -7,11 +7,11 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tercet_machine::{Layout as _, Machine, ShardId};
 
-use super::ShardError;
 use super::handle::RaftGroup;
 use crate::cluster_clock::{ClockReport, ClusterClock};
 use crate::net::{
-    ConnectionClass, Hello, MembershipInfo, Request, Transport, TransportError, call,
+    ConnectionClass, Hello, MembershipInfo, Request, ResponseError, Transport, TransportError,
+    call, read_response,
 };
 
 const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
@@ -72,14 +72,16 @@ pub(crate) async fn lacks_replica(
     address: &str,
 ) -> bool {
     let request = Request::MembershipInfo.encode(shard);
-    let body = call(transport, ConnectionClass::Control, address, request, MEMBERSHIP_TIMEOUT);
-    // An error crosses the network as its text.
-    let not_open = ShardError::NotOpen(shard).to_string();
-    matches!(body.await, Err(TransportError::Broken { reason, .. }) if reason == not_open)
+    let response = transport.call(ConnectionClass::Control, address, request);
+    let Ok(Ok(response)) = tokio::time::timeout(MEMBERSHIP_TIMEOUT, response).await else {
+        return false;
+    };
+
+    matches!(read_response(response), Err(ResponseError::NotOpen(_)))
 }
 
-/// Exchanges the reports of this node's clock and of that at `address`. Each takes the other's time
-/// if that is the better one.
+/// Exchanges clock reports with the node at `address`. Each side adopts the other's time if that is more
+/// reliable than its own.
 pub(crate) async fn exchange_clocks(
     transport: &dyn Transport,
     shard: ShardId,
@@ -88,5 +90,8 @@ pub(crate) async fn exchange_clocks(
 ) -> Option<ClockReport> {
     let request = Request::Clock(clock.report()).encode(shard);
     let body = call(transport, ConnectionClass::Control, address, request, CLOCK_TIMEOUT).await;
-    ClockReport::from_bytes(&body.ok()?).ok().inspect(|report| clock.observe(*report))
+
+    let report = ClockReport::from_bytes(&body.ok()?).ok()?;
+    clock.observe(report);
+    Some(report)
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use openraft::Raft;
 use openraft::errors::{ClientWriteError, ForwardToLeader};
 use openraft::raft::ClientWriteResult;
-use tercet_machine::{Answer, Command, EntryWriter, RequestId, SystemCommand};
+use tercet_machine::{Answer, Command, EntryWriter, RequestId, SystemCommand, TimestampMs};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -63,6 +63,26 @@ pub(super) fn bytes_of(command: &Command) -> usize {
     }
 }
 
+/// The commands that share one log entry.
+#[derive(Default)]
+struct Batch {
+    entry: EntryWriter,
+    /// One sender for each command, in the order of the entry.
+    replies: Vec<oneshot::Sender<ProposalResult>>,
+    caller_permits: Vec<OwnedSemaphorePermit>,
+    /// The sum of [`bytes_of`] over the proposals.
+    bytes: usize,
+}
+
+impl Batch {
+    /// Adds a command of the proposer itself. Nobody waits for its answer.
+    fn push_system(&mut self, command: SystemCommand) {
+        self.entry.push(RequestId::NONE, &Command::System(command));
+        let (reply, _) = oneshot::channel();
+        self.replies.push(reply);
+    }
+}
+
 /// The proposer of one shard.
 pub(super) struct Proposer {
     pub raft: Raft<Config, ApplyLoop>,
@@ -87,59 +107,28 @@ impl Proposer {
 
     async fn propose_entries(&mut self) {
         let bytes_in_flight = Arc::new(Semaphore::new(MAX_ENTRIES_IN_FLIGHT_BYTES));
+
         while self.collect().await {
             let Some(slot) = self.in_flight.acquire().await else { return };
             if !self.wait_until_writable().await {
-                let leader = self.leadership.leader(&self.raft);
-                for proposal in self.pending.drain(..) {
-                    // The caller may have gone away.
-                    let _ = proposal
-                        .reply
-                        .send(Err(ProposeError::NotLeader { leader: leader.clone() }));
-                }
+                self.refuse_pending();
                 continue;
             }
+
             // tokio runs the most recently woken task first. Without this yield a busy node would
             // make one entry for each command.
             yield_now().await;
-            let (mut entry, mut replies, mut bytes) = (EntryWriter::default(), Vec::new(), 0);
-            let mut caller_permits = Vec::new();
-            let (now, announcement) = self.clock.stamp();
-            let level = self.state.metadata.level.current();
-            let upgrade = (level > self.state.feature_level())
-                .then_some(SystemCommand::SetFeatureLevel { level });
-            for command in upgrade.into_iter().chain(announcement) {
-                entry.push(RequestId::NONE, &Command::System(command));
-                // Nobody waits for its answer.
-                replies.push(oneshot::channel().0);
-            }
-            while let Some(proposal) =
-                self.pending.pop_front().or_else(|| self.proposals.try_recv().ok())
-            {
-                if proposal.reply.is_closed() {
-                    // The caller has given up, so the command need not be applied.
-                    continue;
-                }
-                let command_bytes = bytes_of(&proposal.command);
-                // A command that has just arrived may have brought a higher level.
-                if !entry.has_room(command_bytes) || self.state.metadata.level.current() > level {
-                    self.pending.push_front(proposal);
-                    break;
-                }
-                bytes += command_bytes;
-                entry.push(proposal.request, &proposal.command);
-                replies.push(proposal.reply);
-                caller_permits.extend(proposal.caller_permit);
-                drop(proposal.waiting_bytes);
-            }
+            let (Batch { entry, replies, caller_permits, bytes }, now) = self.take_batch();
             if replies.is_empty() {
                 continue;
             }
+
             let bytes = u32::try_from(bytes.min(MAX_ENTRIES_IN_FLIGHT_BYTES)).unwrap_or(u32::MAX);
             let Ok(bytes_permit) = Arc::clone(&bytes_in_flight).acquire_many_owned(bytes).await
             else {
                 return;
             };
+
             let payload = Payload::new(entry.finish(now, rng::random_u64()));
             let on_complete = WriteCallback::new(move |result| {
                 drop((slot, bytes_permit, caller_permits));
@@ -153,6 +142,54 @@ impl Proposer {
         }
     }
 
+    /// Answers all pending commands with `NotLeader`.
+    fn refuse_pending(&mut self) {
+        let leader = self.leadership.leader(&self.raft);
+        for proposal in self.pending.drain(..) {
+            // The caller may have gone away.
+            let _ = proposal.reply.send(Err(ProposeError::NotLeader { leader: leader.clone() }));
+        }
+    }
+
+    /// Takes as many waiting commands as fit into one entry. Returns them with the entry's timestamp.
+    fn take_batch(&mut self) -> (Batch, TimestampMs) {
+        let mut batch = Batch::default();
+        let (now, announcement) = self.clock.stamp();
+
+        // A new feature level and a jump of the time come before the commands that depend on them.
+        let level = self.state.metadata.level.current();
+        if level > self.state.feature_level() {
+            batch.push_system(SystemCommand::SetFeatureLevel { level });
+        }
+        if let Some(announcement) = announcement {
+            batch.push_system(announcement);
+        }
+
+        while let Some(proposal) =
+            self.pending.pop_front().or_else(|| self.proposals.try_recv().ok())
+        {
+            if proposal.reply.is_closed() {
+                // The caller has given up, so the command need not be applied.
+                continue;
+            }
+
+            let command_bytes = bytes_of(&proposal.command);
+            // A command that has just arrived may have brought a higher level.
+            if !batch.entry.has_room(command_bytes) || self.state.metadata.level.current() > level {
+                self.pending.push_front(proposal);
+                break;
+            }
+
+            batch.bytes += command_bytes;
+            batch.entry.push(proposal.request, &proposal.command);
+            batch.replies.push(proposal.reply);
+            batch.caller_permits.extend(proposal.caller_permit);
+            drop(proposal.waiting_bytes);
+        }
+
+        (batch, now)
+    }
+
     /// Waits for one command, and then for more until the first of them is due. Returns false if
     /// the shard is closed.
     async fn collect(&mut self) -> bool {
@@ -160,6 +197,7 @@ impl Proposer {
             let Some(first) = self.proposals.recv().await else { return false };
             self.pending.push_back(first);
         }
+
         while self.pending.len() < MAX_LINGERING_COMMANDS
             && let Some(due) = self.pending.iter().map(|proposal| proposal.due).min()
             && due > Instant::now()

@@ -24,7 +24,7 @@ use crate::raft_types::{Config, Entry, LogId, Payload, Vote};
 
 /// No node has this id.
 const NO_NODE: u64 = 0;
-/// More elections than any other member can have held without this one.
+/// More elections than the other members can have had without this one.
 const SKIPPED_TERMS: u64 = 1_000_000;
 
 /// What a node knows about a recovery.
@@ -48,6 +48,7 @@ pub(super) async fn recover<M: Machine>(
         let metrics = metrics.borrow_watched();
         (metrics.membership_config.membership().clone(), metrics.current_term)
     };
+
     let voters = BTreeSet::from([shard.0.node]);
     if keeps_majority(former.get_joint_config(), &plan.gone)
         && *former.get_joint_config() != [voters.clone()]
@@ -55,6 +56,7 @@ pub(super) async fn recover<M: Machine>(
         let text = "the voters that are not lost are a majority; start them";
         return Err(MemberError::Invalid(text.to_owned()));
     }
+
     let others = former.nodes().filter(|(node, _)| !plan.gone.contains(node));
     let mut nodes: BTreeMap<_, _> = others.map(|(node, member)| (*node, member.clone())).collect();
     nodes.entry(shard.0.node).or_insert(BasicNode { addr: plan.address });
@@ -66,21 +68,26 @@ pub(super) async fn recover<M: Machine>(
     let term = former_term.max(now_s).saturating_add(SKIPPED_TERMS);
     let last = shard.0.log.state().last;
     let first_index = last.map_or(0, |id| id.index + 1);
-    let log_id = |index| LogId::new(LeaderId { term, node_id: NO_NODE }, index);
+    let leader_id = LeaderId { term, node_id: NO_NODE };
+    let membership_id = LogId::new(leader_id, first_index);
+    let commands_id = LogId::new(leader_id, first_index + 1);
+
     let mut commands = EntryWriter::default();
     let recovered = SystemCommand::Recovered { shard_count: plan.shard_count };
     commands.push(RequestId::NONE, &Command::System(recovered));
     // Only a leader that has compared its clock gives an entry a time.
     let commands = Payload::new(commands.finish(TimestampMs(0), 0));
+
     let request = AppendEntriesRequest {
         vote: Vote::new_committed(term, NO_NODE),
         prev_log_id: last,
         entries: vec![
-            Entry { log_id: log_id(first_index), payload: EntryPayload::Membership(membership) },
-            Entry { log_id: log_id(first_index + 1), payload: EntryPayload::Normal(commands) },
+            Entry { log_id: membership_id, payload: EntryPayload::Membership(membership) },
+            Entry { log_id: commands_id, payload: EntryPayload::Normal(commands) },
         ],
-        leader_commit: Some(log_id(first_index + 1)),
+        leader_commit: Some(commands_id),
     };
+
     tracing::warn!(shard = shard.0.id.0, ?last, gone = ?plan.gone, "recovering the shard from this replica");
     append(shard, request).await
 }
@@ -125,8 +132,8 @@ async fn append<M: Machine>(
 
 /// Whether each set of voters has a majority without the `lost` nodes.
 fn keeps_majority(voter_sets: &[BTreeSet<u64>], lost: &BTreeSet<u64>) -> bool {
-    let has_majority = |voters: &BTreeSet<u64>| voters.difference(lost).count() > voters.len() / 2;
-    !voter_sets.is_empty() && voter_sets.iter().all(has_majority)
+    !voter_sets.is_empty()
+        && voter_sets.iter().all(|voters| voters.difference(lost).count() > voters.len() / 2)
 }
 
 #[cfg(test)]

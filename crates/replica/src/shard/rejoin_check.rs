@@ -58,18 +58,20 @@ impl ShardSetup {
     ) -> Result<(), StartError> {
         loop {
             let (mut results, ()) = join(self.hello_all(), self.learn_time()).await;
+
             let leaders = self.reported_leaders(&results).await;
             let other_leaders =
                 leaders.iter().filter(|(node, _)| results.iter().all(|peer| peer.node != **node));
-            let other_leaders = join_all(
-                other_leaders.map(|(node, address)| self.send_hello(*node, address.clone())),
-            )
-            .await;
-            results.extend(other_leaders);
+            let hellos =
+                other_leaders.map(|(node, address)| self.send_hello(*node, address.clone()));
+            let other_results = join_all(hellos).await;
+            results.extend(other_results);
+
             for peer in &results {
                 self.check_result(peer, last_index.unwrap_or(0), is_blank)?;
             }
             self.metadata.store_ids.check()?;
+
             if Instant::now() >= self.metadata.started + REJOIN_CHECK_TIMEOUT
                 || !self.leader_may_be_silent(&results, &leaders)
             {
@@ -79,11 +81,12 @@ impl ShardSetup {
         }
     }
 
-    /// Takes the time of a running node, before this one can vote with a system clock that is wrong.
+    /// Adopts the time of a running node, before this one can vote with a system clock that is wrong.
     async fn learn_time(&self) {
         if self.clock.report().is_confirmed || self.metadata.cluster_guard.is_blank() {
             return;
         }
+
         let mut peers = self.known_nodes();
         peers.remove(&self.node);
         let exchanges = peers.iter().map(|(node, address)| {
@@ -102,6 +105,7 @@ impl ShardSetup {
     ) -> Result<(), StartError> {
         let Some(hello) = &peer.hello else { return Ok(()) };
         let acknowledged = hello.acknowledged.unwrap_or(0);
+
         // A node without entries and without a vote cannot be a voter, unless it has lost its data.
         if !self.is_stranger(hello) && (last < acknowledged || (is_blank && hello.is_voter)) {
             return Err(StartError::LostEntries { shard: self.id, last, acknowledged });
@@ -134,6 +138,7 @@ impl ShardSetup {
         if self.answers(results).any(|(_, hello)| hello.acknowledged.is_some()) {
             return false;
         }
+
         let mut silent = results.iter().filter(|peer| peer.is_silent);
         match self.answers(results).next() {
             None => silent.next().is_some(),
@@ -144,10 +149,9 @@ impl ShardSetup {
     /// The leaders that the answering peers report. All of them are queried, even if one has
     /// answered as the leader: it may be a deposed leader that is cut off from the newer one.
     async fn reported_leaders(&self, results: &[HelloResult]) -> BTreeMap<u64, String> {
-        let leaders = join_all(
-            self.answers(results).map(|(peer, _)| self.leader_according_to(&peer.address)),
-        )
-        .await;
+        let queries =
+            self.answers(results).map(|(peer, _)| self.leader_according_to(&peer.address));
+        let leaders = join_all(queries).await;
         leaders.into_iter().flatten().filter(|(node, _)| *node != self.node).collect()
     }
 
@@ -158,6 +162,7 @@ impl ShardSetup {
             call(&*self.transport, ConnectionClass::Control, address, request, HELLO_TIMEOUT)
                 .await
                 .ok()?;
+
         let info = MembershipInfo::from_bytes(&body).ok()?;
         info.leader_address().map(|(node, address)| (node, address.to_owned()))
     }
@@ -184,17 +189,22 @@ impl ShardSetup {
         let response =
             timeout(HELLO_TIMEOUT, self.transport.call(ConnectionClass::Control, &address, hello))
                 .await;
-        let (hello, is_silent) = match response {
-            // A peer that has not opened the shard answers with an error.
+
+        let mut hello = None;
+        let is_silent = match response {
             Ok(Ok(answer)) => {
-                (read_response(answer).ok().and_then(|body| Hello::from_bytes(&body).ok()), false)
+                // A peer that has not opened the shard answers with an error.
+                if let Ok(body) = read_response(answer) {
+                    hello = Hello::from_bytes(&body).ok();
+                }
+                false
             }
-            Ok(Err(_)) => (
-                None,
-                timeout(GONE_TIMEOUT, self.transport.wait_until_gone(&address)).await.is_err(),
-            ),
-            Err(_) => (None, true),
+            Ok(Err(_)) => {
+                timeout(GONE_TIMEOUT, self.transport.wait_until_gone(&address)).await.is_err()
+            }
+            Err(_) => true,
         };
+
         HelloResult { node, address, hello, is_silent }
     }
 }

@@ -34,8 +34,8 @@ use crate::state::RowEngine;
 
 /// How often a node without a leader polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How often a node that has a leader checks its membership. Until a removed node has noticed, the calls
-/// wait that need its replica.
+/// How often a node that has a leader checks its membership. Calls that need the replica of a removed node
+/// wait until that node has noticed its removal.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest pause between two polls, however many callers wait for a leader.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
@@ -63,25 +63,10 @@ async fn poll_membership<M: Machine>(
                 || (!is_refresh_requested && shard.0.leadership.has_heard_leader())
         });
         if !is_certainly_member {
-            let mut reported = match leader {
-                Some(leader) => query(shard, [leader].into()).await,
-                None => MembershipInfo::default(),
-            };
-            if reported.membership.log_id().is_none() {
-                reported = query(shard, known_members(shard)).await;
-            }
-            if reported.leader.is_none() {
-                let (known, mut others) = (known_members(shard), seed_nodes.clone());
-                others.extend(sink.nodes());
-                others.retain(|node, _| !known.contains_key(node));
-                reported.merge(query(shard, others).await);
-            }
-            if !shard.is_non_member() && !reported.has_member(shard.0.node) {
-                let query_one = |node: u64, address: String| query(shard, [(node, address)].into());
-                reported = confirm_with_leader(&reported, query_one).await.unwrap_or_default();
-            }
+            let reported = collect_reports(shard, leader, seed_nodes, sink).await;
             update_membership(shard, &reported);
         }
+
         let pause = if shard.leader().is_some() { MEMBER_CHECK_INTERVAL } else { POLL_INTERVAL };
         let min_pause = sleep(MIN_PAUSE);
         is_refresh_requested = tokio::select! {
@@ -92,6 +77,39 @@ async fn poll_membership<M: Machine>(
             min_pause.await;
         }
     }
+}
+
+/// Asks `leader`, if there is one. While the answers are incomplete, asks the other members, and then all
+/// other nodes. A report that would remove this node is returned only if the leader confirms it.
+async fn collect_reports<M: Machine>(
+    shard: &RaftGroup<M>,
+    leader: Option<(u64, String)>,
+    seed_nodes: &BTreeMap<u64, String>,
+    sink: &dyn OutboxSink,
+) -> MembershipInfo {
+    let mut reported = match leader {
+        Some(leader) => query(shard, [leader].into()).await,
+        None => MembershipInfo::default(),
+    };
+
+    if reported.membership.log_id().is_none() {
+        reported = query(shard, known_members(shard)).await;
+    }
+
+    if reported.leader.is_none() {
+        let known = known_members(shard);
+        let mut others = seed_nodes.clone();
+        others.extend(sink.nodes());
+        others.retain(|node, _| !known.contains_key(node));
+        reported.merge(query(shard, others).await);
+    }
+
+    if !shard.is_non_member() && !reported.has_member(shard.0.node) {
+        let confirmed =
+            confirm_with_leader(&reported, |node, address| query(shard, [(node, address)].into()));
+        return confirmed.await.unwrap_or_default();
+    }
+    reported
 }
 
 /// The committed membership, as the present leader reports it.
@@ -119,8 +137,11 @@ async fn query<M: Machine>(shard: &RaftGroup<M>, nodes: BTreeMap<u64, String>) -
         transport.register_peer(*node, address);
         membership_at(shard, address).await
     }));
+
     let mut reported = MembershipInfo::default();
-    answers.await.into_iter().flatten().for_each(|info| reported.merge(info));
+    for info in answers.await.into_iter().flatten() {
+        reported.merge(info);
+    }
     reported
 }
 
@@ -132,7 +153,11 @@ async fn confirm_with_leader<F: Future<Output = MembershipInfo>>(
 ) -> Option<MembershipInfo> {
     let (leader, address) = reported.leader_address()?;
     let answer = query_one(leader, address.to_owned()).await;
-    (answer.leader == Some(leader)).then_some(answer)
+    if answer.leader == Some(leader) { Some(answer) } else { None }
+}
+
+fn lists_node(stored: &StoredMembership, node: u64) -> bool {
+    stored.membership().get_node(&node).is_some()
 }
 
 /// Whether a membership was reported, and is at least as new as this node's own.
@@ -146,10 +171,12 @@ fn update_membership<M: Machine>(shard: &RaftGroup<M>, reported: &MembershipInfo
         let metrics = metrics.borrow_watched();
         *metrics.membership_config.log_id()
     };
+
     // No member answered, or the answers are older than this node's state. The last result is kept.
     if !is_up_to_date(*reported.membership.log_id(), own_log_id) {
         return;
     }
+
     shard.0.leadership.reported_membership.write().clone_from(&reported.membership);
     let is_non_member = !reported.has_member(shard.0.node);
     if shard.0.leadership.set_non_member(is_non_member) {
@@ -166,36 +193,45 @@ impl<M: Machine> RaftGroup<M> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = (*metrics.committed_membership_config).clone();
+
         // Raft remembers a leader until there is a new one.
-        let is_heard = |node: &u64| *node == self.0.node || !self.0.leadership.is_leader_silent();
-        let leader = self.leader().map(|leader| leader.node).filter(is_heard);
+        let leader = self.leader().map(|leader| leader.node);
+        let leader =
+            leader.filter(|node| *node == self.0.node || !self.0.leadership.is_leader_silent());
         if leader == Some(self.0.node) && membership.log_id() != metrics.membership_config.log_id()
         {
             return None;
         }
+
         let info = MembershipInfo {
             membership,
             term: metrics.current_term,
             leader,
             is_failing: self.0.health.is_unavailable(),
         };
-        info.has_member(self.0.node).then_some(info)
+        if info.has_member(self.0.node) { Some(info) } else { None }
     }
 
     /// Whether `node` is a member, by the newest membership that this node has or was told. A node
-    /// that has missed a change so accepts a leader that its own log does not list. Returns `None`
+    /// that has missed a change thus accepts a leader that its own log does not list. Returns `None`
     /// without any membership.
     pub(super) fn has_member(&self, node: u64) -> Option<bool> {
-        let lists = |stored: &StoredMembership| stored.membership().get_node(&node).is_some();
         let reported = self.0.leadership.reported_membership.read();
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
+
         if reported.log_id() > metrics.membership_config.log_id() {
-            return Some(lists(&reported));
+            return Some(lists_node(&reported, node));
         }
-        metrics.membership_config.log_id().as_ref()?;
-        // A leader commits its own removal.
-        Some(lists(&metrics.membership_config) || lists(&metrics.committed_membership_config))
+        if metrics.membership_config.log_id().is_none() {
+            return None;
+        }
+
+        // A leader commits its own removal, so the committed membership counts too.
+        Some(
+            lists_node(&metrics.membership_config, node)
+                || lists_node(&metrics.committed_membership_config, node),
+        )
     }
 
     /// Completes when this replica is closed.
@@ -210,6 +246,7 @@ impl<M: Machine> RaftGroup<M> {
     pub(crate) async fn close_and_clear(&self) -> io::Result<Weak<dyn RowEngine>> {
         ShardControl::shutdown(self).await;
         self.0.state.stop_applying();
+
         // The log is cleared first, in case of a crash in between. Rows without a log are a valid
         // state, as after a snapshot. A log without its rows would count as damage.
         self.0.log.clear().await?;

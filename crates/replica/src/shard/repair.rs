@@ -56,8 +56,8 @@ enum FetchResult {
 /// Whether no other member has any data: each is a learner that still waits for its snapshot.
 fn is_only_copy<M: Machine>(shard: &RaftGroup<M>) -> bool {
     let status = shard.status();
-    let mut others = status.members.iter().filter(|(node, ..)| *node != shard.0.node);
-    status.voters == [shard.0.node] && others.all(|(.., matched)| matched.unwrap_or(0) == 0)
+    let mut others = status.members.iter().filter(|member| member.node != shard.0.node);
+    status.voters == [shard.0.node] && others.all(|member| member.matched.unwrap_or(0) == 0)
 }
 
 /// Halts a replica with latent damage, so that it gets a copy, if another voter knows of no damage and has
@@ -73,14 +73,18 @@ async fn halt_if_another_is_intact<M: Machine>(shard: &RaftGroup<M>, index: u64)
 
 /// Runs on every replica, and repairs the bodies in quarantine.
 pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
-    let (mut missing_since, mut transferred_at): (Option<Instant>, Option<Instant>) = (None, None);
-    let (mut cursor, mut is_repairing) = (0_usize, false);
+    let mut missing_since: Option<Instant> = None;
+    let mut transferred_at: Option<Instant> = None;
+    let mut cursor = 0_usize;
+    let mut is_repairing = false;
     let mut applied_at_last_tick = 0;
+
     loop {
         let pause = async {
-            match is_repairing {
-                true => tokio::time::sleep(RETRY_PAUSE).await,
-                false => shard.0.ticker.tick().await,
+            if is_repairing {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            } else {
+                shard.0.ticker.tick().await;
             }
         };
         tokio::select! {
@@ -103,25 +107,17 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
             continue;
         };
         if shard.0.state.recovery().is_recovered && is_only_copy(&shard) {
-            match run_in_place(|| shard.0.state.drop_damaged_bodies()) {
-                Ok(count) => tracing::error!(
-                    shard = shard.0.id.0,
-                    count,
-                    reason,
-                    "bodies are damaged, and no other replica is left; they are lost"
-                ),
-                Err(error) => {
-                    tracing::warn!(shard = shard.0.id.0, %error, "cannot drop damaged bodies");
-                }
-            }
+            drop_damaged_bodies(&shard, reason);
             continue;
         }
+
         // Round robin, so that unavailable bodies do not block the others.
         let from = cursor % damaged.len();
         let count = MAX_REPAIRS_AT_ONCE.min(damaged.len());
         let bodies: Vec<BodyRef> =
             damaged.iter().cycle().skip(from).take(count).map(|(body, _)| *body).collect();
         cursor = from + count;
+
         let fetched = join_all(bodies.iter().map(|body| repair_body(&shard, *body))).await;
         let repaired = fetched.iter().filter(|fetched| **fetched == FetchResult::Repaired).count();
         if repaired > 0 {
@@ -136,6 +132,7 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
             // crash would undo the repair.
             flush(&shard).await;
         }
+
         if !fetched.contains(&FetchResult::Missing) {
             missing_since = None;
         } else if let Some(since) = missing_since {
@@ -145,6 +142,7 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
         } else if has_caught_up(&shard).await {
             missing_since = Some(Instant::now());
         }
+
         // The next leader may be damaged too, so transfers must be rare.
         let may_transfer = transferred_at.is_none_or(|at| at.elapsed() > REPAIR_TIMEOUT);
         if repaired == 0 && may_transfer && shard.is_leader() {
@@ -153,6 +151,19 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
             // A failed transfer is retried later, unless the replica has stopped by then.
             let _ = shard.transfer_leader(None).await;
         }
+    }
+}
+
+/// Gives up the damaged bodies of the only replica that is left after a recovery.
+fn drop_damaged_bodies<M: Machine>(shard: &RaftGroup<M>, reason: &str) {
+    match run_in_place(|| shard.0.state.drop_damaged_bodies()) {
+        Ok(count) => tracing::error!(
+            shard = shard.0.id.0,
+            count,
+            reason,
+            "bodies are damaged, and no other replica is left; they are lost"
+        ),
+        Err(error) => tracing::warn!(shard = shard.0.id.0, %error, "cannot drop damaged bodies"),
     }
 }
 
@@ -169,11 +180,9 @@ fn is_any_still_missing<M: Machine>(
     fetched: &[FetchResult],
 ) -> bool {
     let quarantined = shard.0.state.rows.quarantine();
-    let is_quarantined = |body: &BodyRef| quarantined.iter().any(|(other, _)| other == body);
-    bodies
-        .iter()
-        .zip(fetched)
-        .any(|(body, fetched)| *fetched == FetchResult::Missing && is_quarantined(body))
+    bodies.iter().zip(fetched).any(|(body, fetched)| {
+        *fetched == FetchResult::Missing && quarantined.iter().any(|(other, _)| other == body)
+    })
 }
 
 /// Tries the other members until one sends the right bytes.
@@ -186,6 +195,7 @@ async fn repair_body<M: Machine>(shard: &RaftGroup<M>, body: BodyRef) -> FetchRe
             outcome = FetchResult::Unknown;
             continue;
         };
+
         let Some(bytes) = read_optional_bytes(response, MAX_BODY_BYTES) else { continue };
         match shard.0.state.rows.repair(body, &bytes) {
             Ok(true) => return FetchResult::Repaired,
@@ -208,8 +218,12 @@ async fn repair_body<M: Machine>(shard: &RaftGroup<M>, body: BodyRef) -> FetchRe
 /// response is invalid.
 fn read_optional_bytes(response: Bytes, max_bytes: usize) -> Option<Bytes> {
     let mut input = Reader::new(response);
-    let bytes = if input.bool().ok()? { input.bytes().ok() } else { None };
-    bytes.filter(|bytes| bytes.len() <= max_bytes)
+    let is_present = input.bool().ok()?;
+    if !is_present {
+        return None;
+    }
+
+    input.bytes().ok().filter(|bytes| bytes.len() <= max_bytes)
 }
 
 /// Fetches damaged log entries from the other members.
@@ -226,11 +240,13 @@ pub(super) struct PeerLogReader<M: Machine> {
 impl<M: Machine> PeerLogReader<M> {
     fn addresses(&self) -> Vec<String> {
         let applied = self.state.upgrade().map(|state| state.position.lock().membership.clone());
-        let mut members = self.seed_nodes.clone();
-        if let Some(membership) = applied.filter(|membership| membership.nodes().next().is_some()) {
-            members =
-                membership.nodes().map(|(node, member)| (*node, member.addr.clone())).collect();
-        }
+        let members = match applied {
+            Some(membership) if membership.nodes().next().is_some() => {
+                membership.nodes().map(|(node, member)| (*node, member.addr.clone())).collect()
+            }
+            _ => self.seed_nodes.clone(),
+        };
+
         members
             .into_iter()
             .filter(|(node, _)| *node != self.node)
@@ -244,8 +260,9 @@ impl<M: Machine> PeerLogReader<M> {
             call(&*self.transport, ConnectionClass::Forward, address, request, FETCH_ENTRY_TIMEOUT)
                 .await
                 .ok()?;
+
         let entry = codec::read_entry(&read_optional_bytes(response, MAX_MESSAGE_BYTES)?).ok()?;
-        (entry.log_id.index == index).then_some(entry)
+        if entry.log_id.index == index { Some(entry) } else { None }
     }
 }
 

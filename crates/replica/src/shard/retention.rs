@@ -38,6 +38,7 @@ use tokio::time::{Instant, sleep};
 
 use super::handle::RaftGroup;
 use super::membership::is_sending_snapshot;
+use super::status::index_of;
 use crate::limits::{FLUSH_AFTER_LOG_BYTES, RECLAIM_INTERVAL};
 
 /// How often a replica checks what it can purge.
@@ -46,19 +47,26 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 /// took.
 const RECLAIM_PAUSE_FACTOR: u32 = 4;
 const MAX_RECLAIM_PAUSE: Duration = Duration::from_secs(60);
-/// The last snapshot is renewed when one part in this many of its blob files is no longer in use.
+/// The last snapshot is renewed when this fraction (1/n) of its blob files is no longer in use.
 const UNLINKED_DIVISOR: u64 = 4;
+
+/// The indexes whose rise can leave dead data in the row store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Progress {
+    applied: u64,
+    relocated: u64,
+}
 
 /// Flushes and purges one shard.
 pub(super) struct Retention {
     next_purge_at: Instant,
     has_stopped: bool,
-    /// The end of the log at the last look at damaged rows.
+    /// The last index of the log at the previous check, while the rows are damaged.
     last_index: Option<u64>,
     /// The task that frees space in the row store. It returns whether it has replaced files.
     reclaim: Option<JoinHandle<bool>>,
-    /// The applied and the relocated index when that task began.
-    reclaimed_at: Option<(u64, u64)>,
+    /// The progress when that task began.
+    reclaimed_at: Option<Progress>,
     /// When the next one may begin, unless space is short.
     next_reclaim_at: Instant,
     /// The most bytes of blob files that the last snapshot may have links to.
@@ -90,19 +98,9 @@ impl Retention {
             stop(shard, &damage).await;
             return;
         }
+
         if shard.0.state.halt_if_damaged() {
-            let status = shard.status();
-            let has_grown =
-                self.last_index.replace(status.last).is_some_and(|last| last < status.last);
-            if shard.0.state.rows.is_discarded() && status.purged < status.applied {
-                flush(shard).await;
-                // If the flush is not done yet, the next call purges.
-                let _ = shard.0.raft.trigger().purge_log(status.applied).await;
-            } else if has_grown && shard.0.state.metadata.volume.space().is_running_out() {
-                // It cannot purge its new entries, and they would take the space of the other shards.
-                self.has_stopped = true;
-                stop(shard, "the rows are damaged, and the disk has no room for a copy").await;
-            }
+            self.handle_damaged_rows(shard).await;
             return;
         }
         self.last_index = None;
@@ -110,36 +108,66 @@ impl Retention {
         if shard.0.state.unflushed_bytes.load(Ordering::Relaxed) > FLUSH_AFTER_LOG_BYTES {
             flush(shard).await;
         }
+
         if Instant::now() < self.next_purge_at {
             return;
         }
         self.next_purge_at = Instant::now() + PURGE_INTERVAL;
-        shard.0.log.release_idle_memory();
+        shard.0.log.free_idle_memory();
+        self.purge(shard).await;
+    }
+
+    /// Purges the log behind discarded rows. Stops the replica if its log keeps growing on a full disk.
+    async fn handle_damaged_rows<M: Machine>(&mut self, shard: &RaftGroup<M>) {
+        let status = shard.status();
+        let has_grown = self.last_index.replace(status.last).is_some_and(|last| last < status.last);
+
+        if shard.0.state.rows.is_discarded() && status.purged < status.applied {
+            flush(shard).await;
+            // If the flush is not done yet, the next call purges.
+            let _ = shard.0.raft.trigger().purge_log(status.applied).await;
+        } else if has_grown && shard.0.state.metadata.volume.space().is_running_out() {
+            // It cannot purge its new entries, and they would take the space of the other shards.
+            self.has_stopped = true;
+            stop(shard, "the rows are damaged, and the disk has no room for a copy").await;
+        }
+    }
+
+    /// Requests the flushes that later purges need, frees space in the row store, and purges the log.
+    async fn purge<M: Machine>(&mut self, shard: &RaftGroup<M>) {
         let (applied, flushed, purged) = {
             let metrics = shard.0.raft.metrics();
             let metrics = metrics.borrow_watched();
-            let index =
-                |id: &Option<crate::raft_types::LogId>| id.as_ref().map_or(0, |id| id.index);
-            (index(&metrics.last_applied), index(&metrics.snapshot), index(&metrics.purged))
+            (
+                index_of(&metrics.last_applied),
+                index_of(&metrics.snapshot),
+                index_of(&metrics.purged),
+            )
         };
         let relocated = shard.0.state.relocated_index.load(Ordering::Relaxed);
+
         if shard.0.state.relocation_index(&shard.0.log).is_some() {
             flush(shard).await;
         }
-        self.reclaim_space(shard, (applied, relocated)).await;
+        self.reclaim_space(shard, Progress { applied, relocated }).await;
+
         // A damaged entry can be purged only after its bodies are relocated, so a flush is
         // requested that relocates at least up to that entry.
         let damaged =
             shard.0.state.damaged_purge_index(&shard.0.log).filter(|damaged| *damaged <= applied);
-        if let Some(damaged) = damaged.filter(|damaged| *damaged > relocated) {
+        if let Some(damaged) = damaged
+            && damaged > relocated
+        {
             shard.0.state.max_unrelocated.fetch_min(applied - damaged, Ordering::Relaxed);
             flush(shard).await;
         }
+
         let retention_index = shard.0.state.retention_index(&shard.0.log);
         let purge_index = last_purgeable(retention_index, damaged, applied, flushed, relocated);
-        if purge_index <= purged || shard.0.state.is_log_held(&shard.0.log) {
+        if purge_index <= purged || shard.0.state.is_log_pinned(&shard.0.log) {
             return;
         }
+
         // For a member that needs a snapshot, entries are kept as long as the hard limit allows.
         let purge_limit = shard.0.state.purge_limit_index(&shard.0.log).min(purge_index);
         let purge_index = if damaged.is_none() && is_sending_snapshot(shard, purged) {
@@ -152,14 +180,14 @@ impl Retention {
         {
             tracing::warn!(shard = shard.0.id.0, %error, "cannot purge the log");
         }
+
         // Raft itself would keep entries for a slow follower without limit. Raising `purge_limit`
         // ends the append stream of any follower behind it, so that Raft can purge those entries.
         shard.0.log.purge_limit().fetch_max(purge_limit, Ordering::Relaxed);
     }
 
     /// Frees the space of deleted bodies and rows in the background.
-    /// `indexes` are the applied and the relocated index.
-    async fn reclaim_space<M: Machine>(&mut self, shard: &RaftGroup<M>, indexes: (u64, u64)) {
+    async fn reclaim_space<M: Machine>(&mut self, shard: &RaftGroup<M>, progress: Progress) {
         if let Some(task) = self.reclaim.take_if(|task| task.is_finished())
             && task.await.unwrap_or(false)
         {
@@ -180,36 +208,35 @@ impl Retention {
         let rows = Arc::clone(&shard.0.state.rows);
         let is_short = volume.space().is_short();
         let is_due = if is_short {
-            self.reclaimed_at != Some(indexes)
+            self.reclaimed_at != Some(progress)
         } else {
             rows.has_dead_bodies() && Instant::now() >= self.next_reclaim_at
         };
         // A checkpoint that is being read keeps the old files, so a compaction would only add new ones.
-        if !is_due || self.reclaim.is_some() || shard.0.log.has_purge_hold() {
+        if !is_due || self.reclaim.is_some() || shard.0.log.is_pinned() {
             return;
         }
 
         self.next_reclaim_at = Instant::now() + RECLAIM_INTERVAL;
         if is_short {
-            self.reclaimed_at = Some(indexes);
+            self.reclaimed_at = Some(progress);
             // There may be no room for both the old files and the new ones.
             flush(shard).await;
         }
 
         let id = shard.0.id.0;
-        let reclaim = move || {
-            rows.reclaim_space(&volume).unwrap_or_else(|error| {
-                tracing::warn!(shard = id, %error, "cannot free the space of deleted rows");
-                false
-            })
-        };
         self.reclaim = Some(tercet_runtime::spawn(async move {
             let began = Instant::now();
-            let may_free_more = run_blocking(reclaim).await.unwrap_or(false);
-            sleep(
-                (began.elapsed() * RECLAIM_PAUSE_FACTOR).clamp(PURGE_INTERVAL, MAX_RECLAIM_PAUSE),
-            )
-            .await;
+            let reclaimed = run_blocking(move || {
+                rows.reclaim_space(&volume).unwrap_or_else(|error| {
+                    tracing::warn!(shard = id, %error, "cannot free the space of deleted rows");
+                    false
+                })
+            });
+            let may_free_more = reclaimed.await.unwrap_or(false);
+
+            let pause = began.elapsed() * RECLAIM_PAUSE_FACTOR;
+            sleep(pause.clamp(PURGE_INTERVAL, MAX_RECLAIM_PAUSE)).await;
             may_free_more
         }));
     }

@@ -14,7 +14,7 @@ use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest};
 use parking_lot::Mutex;
-use tercet_machine::{Command, Layout as _, Machine, SystemCommand};
+use tercet_machine::{Answer, Command, Layout as _, Machine, SystemCommand};
 use tercet_runtime::{run_blocking, run_in_place};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
@@ -26,9 +26,9 @@ use super::{discard, leader_balance};
 use crate::codec;
 use crate::net::{
     AppendResult, Hello, IncomingSnapshot, OfferDecision, PeerIdentity, ProposeResponse, Request,
-    ShardRpc, write_append_result, write_install_response, write_vote_response,
+    ShardRpc, TransferKey, write_append_result, write_install_response, write_vote_response,
 };
-use crate::raft_types::{Config, Snapshot, SnapshotMeta, Vote};
+use crate::raft_types::{Config, LogId, Snapshot, SnapshotMeta, Vote};
 use crate::state::{ApplyLoop, SnapshotFile};
 
 /// A snapshot transfer that receives nothing for this long is deleted.
@@ -92,15 +92,16 @@ impl<M: Machine> RpcHandler<M> {
             }
             Request::VerifyCopy => self.vouch_for_copy().await,
             Request::SnapshotChunk { id, name, offset, chunk } => {
-                run_in_place(|| self.write_chunk((peer, id), &name, offset, &chunk))
+                run_in_place(|| self.write_chunk(peer, id, &name, offset, &chunk))
             }
             Request::SnapshotInstall { id, vote, meta } => {
-                self.install_snapshot((peer, id), vote, meta).await
+                self.install_snapshot(peer, id, vote, meta).await
             }
             Request::Propose { level, request, urgency, is_system, command } => {
                 if let Err(error) = self.shard.0.state.metadata.level.observe(level) {
                     return Ok(ProposeResponse::NotApplied(error.to_string()).to_bytes());
                 }
+
                 let command = if is_system {
                     Command::System(SystemCommand::from_bytes(&command)?)
                 } else {
@@ -124,15 +125,7 @@ impl<M: Machine> RpcHandler<M> {
                 // If the body is damaged on this replica too, the response reports it as missing.
                 Ok(self.shard.read_bodies(|rows| rows.body(body)).ok().flatten().to_bytes())
             }
-            Request::Entry { index } => {
-                // Only committed entries are equal on all members. The commit index is taken from
-                // the log and not from Raft, because after a snapshot was installed, the log can
-                // still have uncommitted entries of a former leader below Raft's commit index.
-                let committed = self.shard.0.log.state().committed;
-                let is_committed = committed.is_some_and(|committed| index <= committed.index);
-                let entry = is_committed.then(|| self.shard.0.log.entry(index)).flatten();
-                Ok(entry.map(|entry| codec::Frame::of(&entry).join()).to_bytes())
-            }
+            Request::Entry { index } => Ok(self.committed_entry(index).to_bytes()),
             Request::MembershipInfo => self
                 .shard
                 .membership_info()
@@ -150,7 +143,21 @@ impl<M: Machine> RpcHandler<M> {
         }
     }
 
-    /// A node that is drained or has stepped aside refuses a transfer to itself. It must still
+    /// The encoded entry at `index`, if it is committed and in the log.
+    fn committed_entry(&self, index: u64) -> Option<Bytes> {
+        // Only committed entries are equal on all members. The commit index is taken from the log and not
+        // from Raft, because after a snapshot was installed, the log can still have uncommitted entries of
+        // a former leader below Raft's commit index.
+        let committed = self.shard.0.log.state().committed?;
+        if index > committed.index {
+            return None;
+        }
+
+        let entry = self.shard.0.log.entry(index)?;
+        Some(codec::Frame::of(&entry).join())
+    }
+
+    /// A node that is drained or has stepped down refuses a transfer to itself. It must still
     /// accept the announcement of a transfer to another node.
     fn accepts_transfer(&self, transfer: &TransferLeaderRequest<Config>) -> bool {
         *transfer.to_node_id() != self.shard.0.node || self.shard.0.leadership.may_lead()
@@ -169,8 +176,10 @@ impl<M: Machine> RpcHandler<M> {
         if self.install_permit.available_permits() == 0 {
             return Err(ShardError::Snapshot("a snapshot is being installed"));
         }
+
+        let offered = TransferKey { from, id };
         if let Some(transfer) = incoming.as_ref()
-            && OfferDecision::of(transfer.key(), (from, id), leader)? == OfferDecision::Resume
+            && OfferDecision::of(transfer.key(), offered, leader)? == OfferDecision::Resume
         {
             return Ok(transfer.progress());
         }
@@ -179,20 +188,22 @@ impl<M: Machine> RpcHandler<M> {
         let bytes = files.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
         let writer = self.make_room(bytes).and_then(|()| Ok(self.shard.0.state.rows.receive()?));
         let mut writer = writer.inspect_err(|error| self.shard.record_snapshot_error(error))?;
+
         // No chunk is sent for an empty file.
         for file in files.iter().filter(|file| file.bytes == 0) {
             writer.append(&file.name, &[])?;
         }
+
         let transfer = incoming.insert(IncomingSnapshot { from, id, files, writer });
-        tercet_runtime::spawn(delete_when_idle(Arc::downgrade(&self.incoming), (from, id)));
+        tercet_runtime::spawn(delete_when_idle(Arc::downgrade(&self.incoming), from, id));
         Ok(transfer.progress())
     }
 
-    /// Fails unless a snapshot of this size fits. If only the old rows are in the way, they are discarded
-    /// for a later offer.
+    /// Fails unless a snapshot of this size fits. If it would fit without the old rows, this begins to discard
+    /// them, so that a later offer succeeds.
     fn make_room(&self, bytes: u64) -> Result<(), ShardError> {
         if self.shard.0.state.rows.is_discarded() {
-            // The other shards give back the rest of the log only as the space becomes short.
+            // The other shards purge the rest of the log only as the space becomes short.
             return check_room(bytes, discard::room_without_rows(&self.shard));
         }
 
@@ -264,13 +275,16 @@ impl<M: Machine> RpcHandler<M> {
 
     fn write_chunk(
         &self,
-        key: (PeerIdentity, u64),
+        from: PeerIdentity,
+        id: u64,
         name: &str,
         offset: u64,
         chunk: &Bytes,
     ) -> Result<Bytes, ShardError> {
         let mut incoming = self.incoming.lock();
-        let Some(transfer) = incoming.as_mut().filter(|transfer| transfer.key() == key) else {
+        let Some(transfer) =
+            incoming.as_mut().filter(|transfer| transfer.key() == TransferKey { from, id })
+        else {
             return Err(ShardError::Snapshot("no such snapshot transfer"));
         };
         if !transfer.files.iter().any(|file| contains_chunk(file, name, offset, chunk)) {
@@ -291,40 +305,46 @@ impl<M: Machine> RpcHandler<M> {
 
     async fn install_snapshot(
         &self,
-        key: (PeerIdentity, u64),
+        from: PeerIdentity,
+        id: u64,
         vote: Vote,
         meta: SnapshotMeta,
     ) -> Result<Bytes, ShardError> {
         if !self.shard.0.log.agrees_with_leader(&vote, meta.last_log_id.into_iter()) {
             return Err(ShardError::Snapshot("the snapshot conflicts with committed entries"));
         }
+
         let permit = Arc::clone(&self.install_permit)
             .try_acquire_owned()
             .map_err(|_| ShardError::Snapshot("a snapshot is being installed"))?;
-        let finished_transfer = self.incoming.lock().take_if(|transfer| transfer.key() == key);
+        let finished_transfer =
+            self.incoming.lock().take_if(|transfer| transfer.key() == TransferKey { from, id });
         let transfer =
             finished_transfer.ok_or(ShardError::Snapshot("no such snapshot transfer"))?;
+
         let shard = self.shard.clone();
         // The installation runs in its own task, so that it finishes even if the sender gives up.
         let installed = tercet_runtime::spawn(async move {
             let finished = run_blocking(move || transfer.finish()).await?;
             let data = finished.inspect_err(|error| shard.record_snapshot_error(error))?;
+
             let last = meta.last_log_id;
             let snapshot = Snapshot { meta, snapshot: data };
             let installed = shard.0.raft.install_full_snapshot(vote, snapshot.clone());
             let response = installed.await?;
+
             // Raft answers with another vote if it does not accept the sender as its leader.
             if response.vote == vote {
                 // Raft ignores a snapshot that is not ahead of its log. A halted replica needs the
                 // snapshot even then, so it is also passed to the apply loop directly.
                 shard.continue_from(snapshot).await?;
+
+                // An empty snapshot has no last index to wait for.
+                if let Some(last) = last {
+                    wait_for_log(&shard, last.index).await?;
+                }
             }
-            // An empty snapshot has no last index to wait for.
-            if response.vote == vote
-                && let Some(last) = last
-            {
-                wait_for_log(&shard, last.index).await?;
-            }
+
             *shard.0.snapshot_error.lock() = None;
             drop(permit);
             Ok::<_, ShardError>(response)
@@ -338,6 +358,7 @@ impl<M: Machine> RpcHandler<M> {
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let matched = metrics.replication.as_ref().and_then(|replication| replication.get(&node));
+
         Hello {
             is_initialized: membership.nodes().next().is_some()
                 || self.shard.is_non_member()
@@ -379,7 +400,7 @@ impl<M: Machine> ShardRpc for RpcHandler<M> {
             let entries = request.entries.iter().map(|entry| entry.log_id);
             let ids = request.prev_log_id.into_iter().chain(entries);
             std::future::ready(
-                !leadership.is_shunned(&request.vote) && log.agrees_with_leader(&request.vote, ids),
+                !leadership.is_ignored(&request.vote) && log.agrees_with_leader(&request.vote, ids),
             )
         });
         append(&self.shard.0.raft, Arc::clone(&self.shard.0.leadership), requests.boxed())
@@ -393,20 +414,25 @@ const fn check_room(needed_bytes: u64, room_bytes: u64) -> Result<(), ShardError
     Ok(())
 }
 
-/// Deletes the transfer with this key if its sender has given up, so that its space is free again.
+/// Deletes the transfer `id` of the peer `from` if that has given up, so that its space is free again.
 async fn delete_when_idle(
     incoming: Weak<Mutex<Option<IncomingSnapshot>>>,
-    key: (PeerIdentity, u64),
+    from: PeerIdentity,
+    id: u64,
 ) {
     let mut last_progress = None;
     loop {
         sleep(TRANSFER_IDLE_TIMEOUT).await;
+
         let Some(incoming) = incoming.upgrade() else { return };
         // The lock is held while a chunk is written.
         let Some(mut incoming) = incoming.try_lock() else { continue };
-        let Some(transfer) = incoming.as_ref().filter(|transfer| transfer.key() == key) else {
+        let Some(transfer) =
+            incoming.as_ref().filter(|transfer| transfer.key() == TransferKey { from, id })
+        else {
             return;
         };
+
         let progress = Some(transfer.progress());
         if progress == last_progress {
             return run_in_place(|| *incoming = None);
@@ -418,14 +444,8 @@ async fn delete_when_idle(
 /// Passes a vote or a leader transfer to Raft.
 async fn call_raft(raft: &Raft<Config, ApplyLoop>, request: Request) -> Result<Bytes, ShardError> {
     match request {
-        Request::Vote(vote) => {
-            raft.vote(vote).await.map(|vote| write_vote_response(&vote)).map_err(ShardError::from)
-        }
-        Request::PreVote(vote) => raft
-            .pre_vote(vote)
-            .await
-            .map(|vote| write_vote_response(&vote))
-            .map_err(ShardError::from),
+        Request::Vote(vote) => Ok(write_vote_response(&raft.vote(vote).await?)),
+        Request::PreVote(vote) => Ok(write_vote_response(&raft.pre_vote(vote).await?)),
         Request::TransferLeader(transfer) => raft
             .handle_transfer_leader(transfer)
             .await?
@@ -470,7 +490,7 @@ fn contains_chunk(file: &SnapshotFile, name: &str, offset: u64, chunk: &[u8]) ->
 
 fn propose_response<M: Machine>(
     shard: &RaftGroup<M>,
-    result: Result<(tercet_machine::Answer, crate::raft_types::LogId), ProposeError>,
+    result: Result<(Answer, LogId), ProposeError>,
 ) -> ProposeResponse {
     let is_stopping = shard.0.proposals.is_closed();
     match result {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
-use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::{RaftMetrics, ServerState};
 use tercet_machine::{
     DeliveryReply, Machine, RecoveryState, ShardId, StoreFailure, SystemCommand, TimestampMs,
     Topology,
@@ -28,6 +28,7 @@ use super::outbox_relay::{OutboxSink, deliver_to};
 use super::proposer::ProposalResult;
 use super::recovery::{self, RecoveryPlan};
 use crate::Urgency;
+use crate::raft_types::{Config, LogId};
 use crate::state::RowScrub;
 
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -73,6 +74,17 @@ impl Role {
     }
 }
 
+/// A member of a shard, as one replica sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberStatus {
+    /// The id of its node.
+    pub node: u64,
+    /// Its gRPC address, `host:port`.
+    pub address: String,
+    /// The last index that it has acknowledged. Only the leader knows it.
+    pub matched: Option<u64>,
+}
+
 /// One shard on one node. Indexes are 0 where there is nothing yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardStatus {
@@ -98,20 +110,19 @@ pub struct ShardStatus {
     pub leader: Option<u64>,
     /// This node is not a member: the members have reported a membership without it.
     pub is_non_member: bool,
-    /// Each member's id, address and last acknowledged index. Only the leader has the indexes. The
-    /// list is empty on a non-member.
-    pub members: Vec<(u64, String, Option<u64>)>,
+    /// The voters and the learners. The list is empty on a non-member.
+    pub members: Vec<MemberStatus>,
     /// The members that lack an entry which was committed seconds ago. Only the leader knows them.
     pub lagging: Vec<u64>,
-    /// Expiry waits for an operator, because the time has jumped.
-    pub is_held: bool,
+    /// The time has jumped, so expiry and overdue schedules are suspended until an operator accepts it.
+    pub is_expiry_suspended: bool,
     /// This leader's time is far ahead of the cluster time.
     pub is_time_ahead: bool,
     /// The members that vote.
     pub voters: Vec<u64>,
     /// The feature level (the version of the formats) that all members support.
     pub feature_level: u32,
-    /// What a restore or a recovery has left.
+    /// The state of the shard after a restore or a recovery.
     pub recovery: RecoveryState,
     /// The time of the last applied entry.
     pub time: TimestampMs,
@@ -126,6 +137,12 @@ pub struct ShardStatus {
     pub snapshot_error: Option<String>,
     /// Whether the replica works.
     pub health: ReplicaHealth,
+}
+
+impl ShardStatus {
+    pub(super) fn member(&self, node: u64) -> Option<&MemberStatus> {
+        self.members.iter().find(|member| member.node == node)
+    }
 }
 
 /// The operations on a shard, without the type of its state machine, so that a node can keep all
@@ -158,7 +175,8 @@ pub(crate) trait ShardControl: OutboxSink {
         time_limit: Duration,
     ) -> BoxFuture<'a, Option<ProposalResult>>;
     fn recover(&self, plan: RecoveryPlan) -> BoxFuture<'_, Result<(), MemberError>>;
-    fn describe_release(&self) -> Result<Vec<String>, ShardError>;
+    /// Describes what happens when a restored shard is activated. Users know that step as a "release".
+    fn describe_activation(&self) -> Result<Vec<String>, ShardError>;
     fn flush(&self, kept_entries: u64) -> BoxFuture<'_, Result<(), ShardError>>;
     /// Checks the bodies in damaged log entries, and quarantines the damaged ones.
     fn on_damaged_entries(&self, entries: &BTreeSet<u64>) -> Result<(), ShardError>;
@@ -184,6 +202,19 @@ fn halted_and_repairing(
     }
 }
 
+/// The index of an entry, or 0 if there is none.
+pub(super) fn index_of(id: &Option<LogId>) -> u64 {
+    id.as_ref().map_or(0, |id| id.index)
+}
+
+fn member_statuses(metrics: &RaftMetrics<Config>) -> Vec<MemberStatus> {
+    let members = metrics.membership_config.membership().nodes().map(|(node, member)| {
+        let matched = metrics.replication.as_ref().and_then(|replication| replication.get(node));
+        MemberStatus { node: *node, address: member.addr.clone(), matched: matched.map(index_of) }
+    });
+    members.collect()
+}
+
 impl<M: Machine> RaftGroup<M> {
     pub(super) fn record_snapshot_error(&self, error: &ShardError) {
         tracing::error!(shard = self.0.id.0, %error, "cannot receive a snapshot");
@@ -192,7 +223,7 @@ impl<M: Machine> RaftGroup<M> {
             Some(SnapshotError { text: error.to_string(), at: Instant::now(), applied });
     }
 
-    /// Why the last snapshot was not received, unless the replica has got on since.
+    /// Why the last snapshot was not received, unless the replica has made progress since.
     pub(super) fn snapshot_error(&self) -> Option<String> {
         let applied = *self.0.state.applied_index.borrow();
         match &*self.0.snapshot_error.lock() {
@@ -245,7 +276,7 @@ impl<M: Machine> RaftGroup<M> {
     pub fn status(&self) -> ShardStatus {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched().clone();
-        let index = |id: &Option<crate::raft_types::LogId>| id.as_ref().map_or(0, |id| id.index);
+
         let stopped = metrics
             .running_state
             .as_ref()
@@ -257,22 +288,26 @@ impl<M: Machine> RaftGroup<M> {
             .or_else(|| self.describe_damaged_entry());
         let (halted, repairing) =
             halted_and_repairing(self.halted().or_else(|| self.damage()), damaged, stopped);
-        let acknowledged = |node: &u64| {
-            metrics.replication.as_ref().and_then(|replication| replication.get(node)).map(index)
-        };
+
         let is_non_member = self.is_non_member();
-        let members = metrics.membership_config.membership().nodes().filter(|_| !is_non_member);
         let reported_leader = self.0.leadership.reported_leader().map(|leader| leader.node);
-        let leader = reported_leader.or(metrics.current_leader);
+        let mut leader = None;
+        let mut members = Vec::new();
+        let mut voters = Vec::new();
+        if !is_non_member {
+            leader = reported_leader.or(metrics.current_leader);
+            members = member_statuses(&metrics);
+            voters = metrics.membership_config.membership().voter_ids().collect();
+        }
         let replication = metrics.replication.iter().flatten();
-        let lagging = replication.filter(|(_, matched)| self.0.health.is_behind(index(matched)));
+        let lagging = replication.filter(|(_, matched)| self.0.health.is_behind(index_of(matched)));
 
         // Not taken from Raft's metrics, which count the entries after a halt as applied. The borrow
         // must end here: a second one would deadlock with the apply loop.
         let applied = *self.0.state.applied_index.borrow();
         let status = ShardStatus {
             lagging: lagging.map(|(node, _)| *node).collect(),
-            is_held: self.0.state.is_held(),
+            is_expiry_suspended: self.0.state.is_expiry_suspended(),
             is_time_ahead: self.0.clock.is_far_ahead(),
             shard: self.0.id,
             role: match metrics.state {
@@ -286,21 +321,14 @@ impl<M: Machine> RaftGroup<M> {
             term: metrics.current_term,
             last: metrics.last_log_index.unwrap_or(0),
             last_term: self.0.log.state().last.map_or(0, |id| id.leader_id.term),
-            committed: index(&metrics.local_committed),
+            committed: index_of(&metrics.local_committed),
             applied,
-            snapshot: index(&metrics.snapshot),
-            purged: index(&metrics.purged),
-            leader: leader.filter(|_| !is_non_member),
+            snapshot: index_of(&metrics.snapshot),
+            purged: index_of(&metrics.purged),
+            leader,
             is_non_member,
-            members: members
-                .map(|(node, member)| (*node, member.addr.clone(), acknowledged(node)))
-                .collect(),
-            voters: metrics
-                .membership_config
-                .membership()
-                .voter_ids()
-                .filter(|_| !is_non_member)
-                .collect(),
+            members,
+            voters,
             feature_level: self.feature_level().0,
             recovery: self.0.state.recovery(),
             time: self.0.state.time(),
@@ -340,6 +368,7 @@ impl<M: Machine> ShardControl for RaftGroup<M> {
             if status.role != Role::Leader {
                 return Err(ShardError::NotLeader);
             }
+
             let to = match to {
                 Some(to) => to,
                 None => membership::best_successor(self).await.ok_or(ShardError::NoSuccessor)?,
@@ -387,8 +416,12 @@ impl<M: Machine> ShardControl for RaftGroup<M> {
 
     fn known_leader(&self) -> Option<Option<Leader>> {
         let leader = self.leader();
-        let is_voter = || !self.is_non_member() && self.voters().contains(&self.0.node);
-        (leader.is_some() || is_voter()).then_some(leader)
+        if leader.is_some() {
+            return Some(leader);
+        }
+
+        let is_voter = !self.is_non_member() && self.voters().contains(&self.0.node);
+        if is_voter { Some(None) } else { None }
     }
 
     fn wait_for_other_leader(&self, leader: u64) -> BoxFuture<'_, ()> {
@@ -424,17 +457,19 @@ impl<M: Machine> ShardControl for RaftGroup<M> {
         Box::pin(recovery::recover(self, plan))
     }
 
-    fn describe_release(&self) -> Result<Vec<String>, ShardError> {
+    fn describe_activation(&self) -> Result<Vec<String>, ShardError> {
         let now = self.current_time()?;
-        Ok(self.read_stale(|view| view.machine.describe_release(view.rows, now))??)
+        Ok(self.read_stale(|view| view.machine.describe_activation(view.rows, now))??)
     }
 
     fn flush(&self, kept_entries: u64) -> BoxFuture<'_, Result<(), ShardError>> {
         Box::pin(async move {
-            let (raft, state) = (&self.0.raft, &self.0.state);
+            let raft = &self.0.raft;
+            let state = &self.0.state;
             let applied = Self::status(self).applied;
             let upto = applied.saturating_sub(kept_entries);
             let until = Instant::now() + FLUSH_TIMEOUT;
+
             while state.relocated_index.load(Ordering::Relaxed) < upto
                 || Self::status(self).snapshot < applied
             {
@@ -446,6 +481,7 @@ impl<M: Machine> ShardControl for RaftGroup<M> {
                 raft.trigger().snapshot().await?;
                 tokio::time::sleep(FLUSH_POLL_INTERVAL).await;
             }
+
             raft.trigger().purge_log(upto).await.map_err(ShardError::from)
         })
     }
@@ -483,6 +519,7 @@ impl<M: Machine> ShardControl for RaftGroup<M> {
             if let Err(error) = self.0.raft.shutdown().await {
                 tracing::warn!(shard = self.0.id.0, %error, "the shard did not stop cleanly");
             }
+
             let tasks = std::mem::take(&mut *self.0.tasks.lock());
             // A panic of a task is already logged.
             let _ = join_all(tasks).await;

@@ -45,23 +45,25 @@ impl Default for InFlightSlots {
 }
 
 impl InFlightSlots {
-    /// Waits for a free slot. `None`: the shard is closed.
+    /// Waits for a free slot. Returns `None` if the shard is closed.
     pub(super) async fn acquire(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.free).acquire_owned().await.ok()
     }
 
     /// Waits until no entry is in flight, and pauses writes. `at_most` limits both the wait and the
-    /// pause.
+    /// pause. Fails with `Busy` if entries are still in flight after that time.
     pub(super) async fn pause(&self, at_most: Duration) -> Result<(), ShardError> {
         let slot_count = u32::try_from(MAX_ENTRIES_IN_FLIGHT).unwrap_or(u32::MAX);
         let permits = timeout(at_most, Arc::clone(&self.free).acquire_many_owned(slot_count)).await;
-        let permits = permits.ok().and_then(Result::ok).ok_or(ShardError::Busy)?;
+        let Ok(Ok(permits)) = permits else { return Err(ShardError::Busy) };
+
         let number = {
             let mut state = self.state.lock();
             state.number += 1;
             state.permits = Some(permits);
             state.number
         };
+
         let slots = self.clone();
         // The caller may never resume.
         tercet_runtime::spawn(async move {

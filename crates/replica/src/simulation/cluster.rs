@@ -66,6 +66,25 @@ struct SimulatedNode<M: Machine> {
     running: Mutex<Option<RaftGroup<M>>>,
 }
 
+impl<M: Machine> SimulatedNode<M> {
+    /// A node that is empty and down.
+    fn new() -> Self {
+        Self {
+            disk: Arc::default(),
+            is_disk_nearly_full: Arc::default(),
+            timers: Mutex::default(),
+            are_rows_failing: Arc::default(),
+            failed: watch::Sender::new(None),
+            clock_offset_ms: Arc::default(),
+            running: Mutex::new(None),
+        }
+    }
+
+    fn is_running(&self) -> bool {
+        self.running.lock().is_some()
+    }
+}
+
 /// What fails in a crash.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CrashScope {
@@ -91,23 +110,16 @@ impl<M: Machine> SimulatedCluster<M> {
     /// generator. Fails if a node does not start.
     pub async fn start_with(spec: ClusterSpec) -> Result<Self, StartError> {
         super::seeded_rng::seed_thread(spec.seed);
-        let node = || SimulatedNode {
-            disk: Arc::default(),
-            is_disk_nearly_full: Arc::default(),
-            timers: Mutex::default(),
-            are_rows_failing: Arc::default(),
-            failed: watch::Sender::new(None),
-            clock_offset_ms: Arc::default(),
-            running: Mutex::new(None),
-        };
+
         let cluster = Self {
             shard: spec.shard,
             members: spec.members,
             outbox_network: spec.outbox_network,
             network: Arc::new(SimulatedNetwork::new(spec.seed)),
-            nodes: (1..=spec.members + spec.spares).map(|id| (id, node())).collect(),
+            nodes: (1..=spec.members + spec.spares).map(|id| (id, SimulatedNode::new())).collect(),
             started: Instant::now(),
         };
+
         futures::future::try_join_all((1..=spec.members).map(|node| cluster.restart(node))).await?;
         while cluster.leader().is_none() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -148,6 +160,7 @@ impl<M: Machine> SimulatedCluster<M> {
     async fn crash(&self, node: u64, scope: CrashScope) {
         let Some(state) = self.nodes.get(&node) else { return };
         let Some(shard) = state.running.lock().take() else { return };
+
         state.disk.cut_power();
         state.disk.set_hanging(false);
         self.outbox_network.unregister(self.shard, node);
@@ -158,7 +171,9 @@ impl<M: Machine> SimulatedCluster<M> {
     /// Makes every fsync of a running node wait until [`Self::repair_disk`], or until the node is
     /// killed.
     pub fn hang_disk(&self, node: u64) {
-        if let Some(node) = self.nodes.get(&node).filter(|node| node.running.lock().is_some()) {
+        if let Some(node) = self.nodes.get(&node)
+            && node.is_running()
+        {
             node.disk.set_hanging(true);
         }
     }
@@ -216,44 +231,54 @@ impl<M: Machine> SimulatedCluster<M> {
     }
 
     fn monitor_disk(&self, node: u64, state: &SimulatedNode<M>) -> Arc<DiskMonitor> {
-        let (network, disk) = (Arc::clone(&self.network), Arc::clone(&state.disk));
         let is_nearly_full = Arc::clone(&state.is_disk_nearly_full);
         let volume = Volume::from_fn(move || {
             let total_bytes = 1 << 40;
-            (if is_nearly_full.load(Ordering::Relaxed) { 0 } else { total_bytes }, total_bytes)
+            let free_bytes = if is_nearly_full.load(Ordering::Relaxed) { 0 } else { total_bytes };
+            (free_bytes, total_bytes)
         });
+
         let timers = *state.timers.lock();
+        let network = Arc::clone(&self.network);
+        let disk = Arc::clone(&state.disk);
         let probe = move || {
-            let (delay, disk) = (network.fsync_delay(node), Arc::clone(&disk));
+            let delay = network.fsync_delay(node);
+            let disk = Arc::clone(&disk);
             futures::FutureExt::boxed(async move {
                 tokio::time::sleep(delay).await;
                 disk.wait_while_hanging().await;
                 Ok(())
             })
         };
+
         let ticker = Ticker::new(Instant::now(), timers);
         DiskMonitor::start(timers, ticker, volume, Box::new(probe))
     }
 
     /// Starts a node from its disk. Does nothing if the node is running.
     pub async fn restart(&self, node: u64) -> Result<(), StartError> {
-        let Some(state) = self.nodes.get(&node).filter(|state| state.running.lock().is_none())
-        else {
+        let Some(state) = self.nodes.get(&node) else { return Ok(()) };
+        if state.is_running() {
             return Ok(());
-        };
+        }
+
         state.failed.send_replace(None);
         let router = Arc::new(ShardRouter::default());
         self.network.connect(node, Arc::clone(&router));
-        let network = Arc::clone(&self.network);
-        let (started, clock_offset_ms) = (self.started, Arc::clone(&state.clock_offset_ms));
+
+        let started = self.started;
+        let clock_offset_ms = Arc::clone(&state.clock_offset_ms);
         let wall: WallClock =
             Arc::new(move || wall_time_ms(started, clock_offset_ms.load(Ordering::Relaxed)));
+
+        let network = Arc::clone(&self.network);
         let engine =
             SimulatedLog::open(Arc::clone(&state.disk), move || network.fsync_latency(node));
         let log = ShardLog::open(self.shard, Arc::new(engine))
             .map_err(|error| StartError::damaged(self.shard, &error))?;
         let rows = MemoryRows::open(RowsFile::new(Arc::clone(&state.disk), self.shard))
             .map_err(|error| StartError::damaged(self.shard, &error))?;
+
         let timers = *state.timers.lock();
         let setup = ShardSetup {
             id: self.shard,
@@ -279,6 +304,7 @@ impl<M: Machine> SimulatedCluster<M> {
             expects_timer_source: false,
             failed: state.failed.clone(),
         };
+
         match setup.open().await {
             Ok(shard) => {
                 self.outbox_network.register(self.shard, node, Arc::new(shard.clone()));
@@ -296,11 +322,7 @@ impl<M: Machine> SimulatedCluster<M> {
     /// The ids of the running nodes.
     #[must_use]
     pub fn running(&self) -> Vec<u64> {
-        self.nodes
-            .iter()
-            .filter(|(_, state)| state.running.lock().is_some())
-            .map(|(node, _)| *node)
-            .collect()
+        self.nodes.iter().filter(|(_, state)| state.is_running()).map(|(node, _)| *node).collect()
     }
 
     /// The shard on a node; `None` if the node is down.
@@ -338,7 +360,9 @@ impl<M: Machine> SimulatedCluster<M> {
 
     /// Keeps a running node from campaigning.
     pub fn drain(&self, node: u64) {
-        self.shard(node).inspect(|shard| shard.drain(true));
+        if let Some(shard) = self.shard(node) {
+            shard.drain(true);
+        }
     }
 
     /// The address of a node, for [`Self::change_member`].

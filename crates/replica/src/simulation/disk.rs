@@ -1,8 +1,7 @@
 //! A simulated disk for a whole [`crate::RaftNode`].
 //!
-//! The log is the real one, with its files in memory. The rows are a model.
-//! The small files of the data directory are real ones. They
-//! are written without a wait, so no fault tears them.
+//! The log is the real one, with its files in memory. The rows are a model. The small files of the data
+//! directory are real ones. They are written without a wait, so no fault tears them.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -82,6 +81,7 @@ impl SimulatedDisk {
         if std::mem::replace(&mut *self.fault.lock(), fault) == fault {
             return;
         }
+
         self.content.set_hanging(fault == Some(DiskFault::Hanging));
         self.content.set_failing(fault == Some(DiskFault::FailingLog));
         self.content.repair();
@@ -173,7 +173,8 @@ impl SimulatedDisk {
     pub(crate) fn open_rows(&self, shard: ShardId) -> Result<Arc<dyn RowEngine>, StoreFailure> {
         // A start opens the shards that have a folder.
         let created = fs::create_dir_all(shard_dir(&self.data_dir, shard));
-        created.map_err(|error| StoreFailure(error.to_string()))?;
+        created.map_err(|error| StoreFailure::new(error.to_string()))?;
+
         let disk = self.clone();
         let rows = Arc::new(FailingRows {
             inner: MemoryRows::open(RowsFile::new(Arc::clone(&self.content), shard))?,

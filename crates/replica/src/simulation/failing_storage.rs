@@ -36,7 +36,7 @@ impl RowEngine for FailingRows {
         position: &Position,
     ) -> Result<(), StoreFailure> {
         if (self.is_failing)() {
-            return Err(StoreFailure("the simulated write failed".to_owned()));
+            return Err(StoreFailure::new("the simulated write failed".to_owned()));
         }
         self.inner.commit(rows, entries, position)
     }
@@ -71,7 +71,7 @@ impl RowEngine for FailingRows {
 
     fn install(&self, data: &SnapshotData) -> Result<(), StoreFailure> {
         if (self.is_failing)() {
-            return Err(StoreFailure("the simulated installation failed".to_owned()));
+            return Err(StoreFailure::new("the simulated installation failed".to_owned()));
         }
         self.inner.install(data)
     }

@@ -1,4 +1,4 @@
-//! Simulated storage. [`SimulatedDisk`] is that of a whole node, for `tests/tests/simulation`.
+//! Simulated storage. [`SimulatedDisk`] is that of a whole node, for `tests/simulation`.
 //!
 //! [`SimulatedCluster`] is the fixture of this crate's tests. It has one Raft group, and no servers:
 //!

@@ -40,9 +40,9 @@ struct NetworkState {
     down_hosts: BTreeSet<u64>,
     /// Links, as sender and receiver, on which all messages are lost.
     blocked: BTreeSet<(u64, u64)>,
-    /// Links, as sender and receiver, on which messages are held back and delivered later.
+    /// Links, as sender and receiver, on which messages are delayed until the link is unclogged.
     clogged: BTreeSet<(u64, u64)>,
-    /// All messages from and to these nodes are held back.
+    /// All messages from and to these nodes are delayed until the nodes resume.
     paused: BTreeSet<u64>,
     fsync_us: Range<u64>,
     /// Extra fsync latency by node.
@@ -100,7 +100,7 @@ impl SimulatedNetwork {
         self.update(|state| state.blocked.insert((from, to)));
     }
 
-    /// Holds back all messages from `from` to `to` until [`Self::unclog`] or [`Self::heal`].
+    /// Delays all messages from `from` to `to` until [`Self::unclog`] or [`Self::heal`].
     pub fn clog(&self, from: u64, to: u64) {
         self.update(|state| state.clogged.insert((from, to)));
     }
@@ -110,7 +110,7 @@ impl SimulatedNetwork {
         self.update(|state| state.clogged.remove(&(from, to)));
     }
 
-    /// Holds back all messages from and to `node` until [`Self::heal`].
+    /// Delays all messages from and to `node` until [`Self::heal`].
     pub fn pause(&self, node: u64) {
         self.update(|state| state.paused.insert(node));
     }
@@ -134,7 +134,8 @@ impl SimulatedNetwork {
     /// Draws the duration of one fsync on `node`.
     pub(super) fn fsync_latency(&self, node: u64) -> Duration {
         let mut state = self.state.lock();
-        let (range, extra) = (state.fsync_us.clone(), state.slow_disks.get(&node).copied());
+        let range = state.fsync_us.clone();
+        let extra = state.slow_disks.get(&node).copied();
         Duration::from_micros(state.rng.random_range(range)) + extra.unwrap_or_default()
     }
 
@@ -158,6 +159,7 @@ impl SimulatedNetwork {
             }
             state.nodes.remove(&node)
         });
+
         if let Some(router) = removed_router {
             router.close();
         }
@@ -175,6 +177,7 @@ impl SimulatedNetwork {
         if state.blocked.contains(&(from, to)) {
             return MessageOutcome::Lost;
         }
+
         MessageOutcome::Delayed(Duration::from_micros(state.rng.random_range(0..MAX_DELAY_US)))
     }
 
@@ -210,13 +213,16 @@ pub(super) struct SimulatedTransport {
 
 impl SimulatedTransport {
     fn target(&self, address: &str) -> Result<(u64, Arc<ShardRouter>), TransportError> {
-        let node = address.parse().ok();
-        let target = node.and_then(|node| Some((node, self.network.router(node)?)));
-        let unreachable = || TransportError::Unreachable {
+        if let Ok(node) = address.parse()
+            && let Some(router) = self.network.router(node)
+        {
+            return Ok((node, router));
+        }
+
+        Err(TransportError::Unreachable {
             address: address.to_owned(),
             reason: "the node is down".to_owned(),
-        };
-        target.ok_or_else(unreachable)
+        })
     }
 }
 
@@ -234,13 +240,17 @@ impl Transport for SimulatedTransport {
         address: &str,
         request: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let (network, local, address) = (Arc::clone(&self.network), self.node, address.to_owned());
+        let network = Arc::clone(&self.network);
+        let local = self.node;
+        let address = address.to_owned();
         let target = self.target(&address);
+
         Box::pin(async move {
             let (peer, router) = target?;
             if !network.transmit(local, peer).await {
                 return Err(connection_broken(&address));
             }
+
             let reply = router.call(request).await;
             if network.transmit(peer, local).await {
                 Ok(reply)
@@ -256,21 +266,30 @@ impl Transport for SimulatedTransport {
         address: &str,
         requests: BoxStream<'static, VectoredMessage>,
     ) -> BoxFuture<'static, Result<ResponseStream, TransportError>> {
-        let (network, local, address) = (Arc::clone(&self.network), self.node, address.to_owned());
+        let network = Arc::clone(&self.network);
+        let local = self.node;
+        let address = address.to_owned();
         let target = self.target(&address);
+
         Box::pin(async move {
             let (peer, router) = target?;
+
             let outbound = Arc::clone(&network);
             let arriving = requests
                 .then(move |message| {
                     let outbound = Arc::clone(&outbound);
-                    async move { outbound.transmit(local, peer).await.then(|| message.join()) }
+                    async move {
+                        let has_arrived = outbound.transmit(local, peer).await;
+                        if has_arrived { Some(message.join()) } else { None }
+                    }
                 })
                 .take_while(|message| futures::future::ready(message.is_some()))
                 .filter_map(futures::future::ready);
+
             let replies = router.stream(arriving.boxed()).await;
             let returning = replies.then(move |reply| {
-                let (inbound, address) = (Arc::clone(&network), address.clone());
+                let inbound = Arc::clone(&network);
+                let address = address.clone();
                 async move {
                     if inbound.transmit(peer, local).await {
                         Ok(reply)
@@ -284,7 +303,10 @@ impl Transport for SimulatedTransport {
     }
 
     fn wait_until_gone(&self, address: &str) -> BoxFuture<'static, ()> {
-        let (network, local, peer) = (Arc::clone(&self.network), self.node, address.parse());
+        let network = Arc::clone(&self.network);
+        let local = self.node;
+        let peer = address.parse();
+
         Box::pin(async move {
             let Ok(peer) = peer else { return std::future::pending().await };
             network.wait_until(|| network.is_disconnected(local, peer)).await;

@@ -31,6 +31,7 @@ impl<M: Machine> StoredMachine<M> {
             SegmentLog::open_on(crate::Volume::unlimited(), &dir.join("log"), Arc::default())?;
         let log = ShardLog::open(shard, Arc::new(log))?;
         let store = RocksRows::open(&dir.join("rows"), RocksBudget::default(), log, M::DENSE_KEYS)?;
+
         let host = Host::load(shard, &store, FeatureLevel::LATEST).map_err(io::Error::other)?;
         Ok(Self { host, rows: CountedRows { store, lookups: Cell::new(0) }, last_index: 0 })
     }
@@ -41,9 +42,11 @@ impl<M: Machine> StoredMachine<M> {
         let mut entry = EntryWriter::default();
         entry.push(RequestId::NONE, &Command::Machine(command.to_bytes()));
         let entries = [(LogIndex(self.last_index), entry.finish(now, self.last_index))];
+
         let applied = self.host.apply(&entries, &self.rows).map_err(io::Error::other)?;
         let committed = self.rows.store.commit(Some(applied.rows), &[], &Position::default());
         committed.map_err(io::Error::other)?;
+
         match applied.answers.into_iter().flatten().next() {
             Some(Answer::Reply(reply)) => M::Reply::from_bytes(&reply).map_err(io::Error::other),
             _ => Err(io::Error::other(format!("no reply; halted: {:?}", applied.halted))),

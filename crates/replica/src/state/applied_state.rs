@@ -74,8 +74,8 @@ pub(crate) struct ApplyProgress {
     time_ms: AtomicU64,
     /// A copy of [`Host::recovery`], for readers that must not wait for a batch.
     recovery: Mutex<RecoveryState>,
-    /// The last reading of [`Machine::is_held`].
-    was_held: AtomicBool,
+    /// Whether expiry and overdue schedules were suspended: the last reading of [`Machine::is_expiry_suspended`].
+    was_expiry_suspended: AtomicBool,
     /// Log bytes that were applied since the last flush of rows.
     pub unflushed_bytes: AtomicU64,
     /// No flushed row needs the body of an entry up to this one, so the log can be purged up to it.
@@ -99,7 +99,9 @@ pub(crate) struct ApplyProgress {
 impl ApplyProgress {
     fn notify_changes(&self, rows: Option<&Rows>) {
         if let (Some(listener), Some(rows)) = (self.change_listener.get(), rows) {
-            rows.changes().for_each(|(key, _)| listener.on_row_change(key));
+            for (key, _) in rows.changes() {
+                listener.on_row_change(key);
+            }
         }
     }
 
@@ -110,7 +112,7 @@ impl ApplyProgress {
         }
     }
 
-    /// What a restore or a recovery has left.
+    /// The state of the shard after a restore or a recovery.
     pub(crate) fn recovery(&self) -> RecoveryState {
         *self.recovery.lock()
     }
@@ -199,7 +201,7 @@ impl<M: Machine> AppliedState<M> {
             time_epoch: AtomicU64::new(host.time_epoch()),
             time_ms: AtomicU64::new(host.now().0),
             recovery: Mutex::new(host.recovery()),
-            was_held: AtomicBool::new(false),
+            was_expiry_suspended: AtomicBool::new(false),
             metadata,
             rows,
             position: Mutex::new(position),
@@ -214,6 +216,7 @@ impl<M: Machine> AppliedState<M> {
             change_listener: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
         };
+
         progress.halt_if_damaged_locked();
         Ok(Self { host: RwLock::new(host), progress })
     }
@@ -251,12 +254,13 @@ impl<M: Machine> AppliedState<M> {
         host.now().plus(u64::try_from(elapsed).unwrap_or(u64::MAX))
     }
 
-    /// See [`Machine::is_held`]. This does not wait while a batch is applied.
-    pub(crate) fn is_held(&self) -> bool {
+    /// See [`Machine::is_expiry_suspended`]. This does not wait while a batch is applied.
+    pub(crate) fn is_expiry_suspended(&self) -> bool {
         if let Some(host) = self.host.try_read() {
-            self.was_held.store(host.machine().is_held(), Ordering::Relaxed);
+            self.was_expiry_suspended
+                .store(host.machine().is_expiry_suspended(), Ordering::Relaxed);
         }
-        self.was_held.load(Ordering::Relaxed)
+        self.was_expiry_suspended.load(Ordering::Relaxed)
     }
 
     /// Applies a batch. If the state machine panics, it is loaded again from its rows, and the
@@ -267,12 +271,13 @@ impl<M: Machine> AppliedState<M> {
         host: &mut Host<M>,
         entries: &[(LogIndex, Bytes)],
     ) -> io::Result<Result<AppliedBatch, Halted>> {
-        // `AssertUnwindSafe` holds: after a panic the host is reloaded before anything reads it.
+        // `AssertUnwindSafe` is sound: after a panic the host is reloaded before anything reads it.
         let result = catch_unwind(AssertUnwindSafe(|| host.apply(entries, &*self.rows)));
         let panic = match result {
             Ok(result) => return result.map(Ok).map_err(io::Error::other),
             Err(panic) => panic,
         };
+
         self.reload(host)?;
         let index = entries.first().map_or(LogIndex(0), |(index, _)| *index);
         Ok(Err(Halted { index, reason: HaltReason::Panicked(panic_message(&*panic)) }))
@@ -281,6 +286,15 @@ impl<M: Machine> AppliedState<M> {
     fn reload(&self, host: &mut Host<M>) -> io::Result<()> {
         *host = Host::load(self.shard, &*self.rows, self.metadata.level.supported())
             .map_err(io::Error::other)?;
+        Ok(())
+    }
+
+    /// Copies the values that readers need without waiting for the lock on the host.
+    fn publish_host_state(&self, host: &Host<M>) -> io::Result<()> {
+        self.record_feature_level(host.feature_level())?;
+        self.time_epoch.store(host.time_epoch(), Ordering::Relaxed);
+        self.time_ms.store(host.now().0, Ordering::Relaxed);
+        self.record_recovery(host.recovery());
         Ok(())
     }
 
@@ -344,9 +358,10 @@ impl<M: Machine> Applier for AppliedState<M> {
             return Ok(Vec::new());
         }
 
-        let batch = match commands.is_empty() {
-            true => None,
-            false => match self.apply_batch(&mut host, &commands) {
+        let batch = if commands.is_empty() {
+            None
+        } else {
+            match self.apply_batch(&mut host, &commands) {
                 Err(error) => return self.after_store_failure(error),
                 Ok(Ok(batch)) => Some(batch),
                 // One of the entries causes a panic. Those before it can be applied.
@@ -358,12 +373,10 @@ impl<M: Machine> Applier for AppliedState<M> {
                     self.halt(halted);
                     return Ok(Vec::new());
                 }
-            },
+            }
         };
-        self.record_feature_level(host.feature_level())?;
-        self.time_epoch.store(host.time_epoch(), Ordering::Relaxed);
-        self.time_ms.store(host.now().0, Ordering::Relaxed);
-        self.record_recovery(host.recovery());
+
+        self.publish_host_state(&host)?;
         if batch.is_some() {
             *self.time_updated.lock() = Instant::now();
         }
@@ -371,12 +384,17 @@ impl<M: Machine> Applier for AppliedState<M> {
             Some(AppliedBatch { rows, answers, halted }) => (Some(rows), answers, halted),
             None => (None, Vec::new(), None),
         };
-        let (mut position, mut bytes) = (self.position.lock().clone(), 0);
-        let (mut replies, mut answers) = (Vec::with_capacity(entries.len()), answers.into_iter());
+
+        // Advance the position over the entries before the halt, if there is one, and collect their answers.
+        let mut position = self.position.lock().clone();
+        let mut bytes = 0;
+        let mut replies = Vec::with_capacity(entries.len());
+        let mut answers = answers.into_iter();
         for entry in entries {
             if halted.as_ref().is_some_and(|halted| entry.log_id.index >= halted.index.0) {
                 break;
             }
+
             bytes += codec::payload_bytes(&entry) as u64;
             position.applied = Some(entry.log_id);
             replies.push(match entry.payload {
@@ -388,6 +406,7 @@ impl<M: Machine> Applier for AppliedState<M> {
                 }
             });
         }
+
         if !replies.is_empty() {
             self.notify_changes(rows.as_ref());
             if let Err(failure) = self.rows.commit(rows, &commands, &position) {
@@ -397,6 +416,7 @@ impl<M: Machine> Applier for AppliedState<M> {
         if let Some(halted) = halted {
             self.halt(halted);
         }
+
         self.unflushed_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.applied_index.send_replace(position.applied.as_ref().map_or(0, |id| id.index));
         if host.has_outbox_records() {
@@ -409,14 +429,14 @@ impl<M: Machine> Applier for AppliedState<M> {
     fn install(&self, meta: &SnapshotMeta, snapshot: &SnapshotData) -> io::Result<()> {
         let mut host = self.write_host();
         self.check_running()?;
+
         self.notify_reset();
         self.rows.install(snapshot).map_err(io::Error::other)?;
         self.reload(&mut host)?;
+
         *self.time_updated.lock() = Instant::now();
-        self.record_feature_level(host.feature_level())?;
-        self.time_epoch.store(host.time_epoch(), Ordering::Relaxed);
-        self.time_ms.store(host.now().0, Ordering::Relaxed);
-        self.record_recovery(host.recovery());
+        self.publish_host_state(&host)?;
+
         let index = meta.last_log_id.as_ref().map_or(0, |id| id.index);
         *self.position.lock() =
             Position { applied: meta.last_log_id, membership: meta.last_membership.clone() };
@@ -427,9 +447,13 @@ impl<M: Machine> Applier for AppliedState<M> {
 }
 
 fn panic_message(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "no message".to_owned())
+    if let Some(text) = panic.downcast_ref::<&str>() {
+        (*text).to_owned()
+    } else if let Some(text) = panic.downcast_ref::<String>() {
+        text.clone()
+    } else {
+        "no message".to_owned()
+    }
 }
 
 fn commands_of(entry: &Entry) -> Option<(LogIndex, Bytes)> {
@@ -444,8 +468,8 @@ impl ApplyProgress {
     }
 
     /// The time of the last applied entry. This does not wait while a batch is applied.
-    pub(crate) fn time(&self) -> tercet_machine::TimestampMs {
-        tercet_machine::TimestampMs(self.time_ms.load(Ordering::Relaxed))
+    pub(crate) fn time(&self) -> TimestampMs {
+        TimestampMs(self.time_ms.load(Ordering::Relaxed))
     }
 
     /// See [`Host::time_epoch`].
@@ -480,27 +504,31 @@ impl ApplyProgress {
             .unwrap_or(0)
     }
 
-    /// Whether the log is kept for a backup or a snapshot that reads it. On a nearly full volume
-    /// the space is needed more.
-    pub(crate) fn is_log_held(&self, log: &ShardLog) -> bool {
-        log.has_purge_hold() && !self.metadata.volume.space().is_nearly_full()
+    /// Whether a backup or a snapshot that reads the log has pinned it. On a nearly full volume the pin is
+    /// ignored, because the space is needed more.
+    pub(crate) fn is_log_pinned(&self, log: &ShardLog) -> bool {
+        log.is_pinned() && !self.metadata.volume.space().is_nearly_full()
     }
 
     /// The entry up to which bodies should be relocated now, so that old entries can be purged.
     /// Returns `None` unless the log is too long.
     pub(crate) fn relocation_index(&self, log: &ShardLog) -> Option<u64> {
-        if self.is_log_held(log) {
+        if self.is_log_pinned(log) {
             return None;
         }
 
         let sizes = self.log_sizes(log);
         let relocated = self.relocated_index.load(Ordering::Relaxed);
         let max_entries = log_entries_kept() + log_entries_kept() / LOG_ENTRIES_SLACK_DIVISOR;
-        log.last_index_before_tail(sizes.relocate_above, max_entries)
-            .filter(|excess| *excess > relocated)?;
+        let excess = log.last_index_before_tail(sizes.relocate_above, max_entries)?;
+        if excess <= relocated {
+            return None;
+        }
+
         let wanted = log.last_index_before_tail(sizes.kept, log_entries_kept())?;
         let affordable = log.last_index_before_tail(sizes.min_unrelocated, u64::MAX)?;
-        Some(wanted.min(affordable)).filter(|index| *index > relocated)
+        let index = wanted.min(affordable);
+        if index > relocated { Some(index) } else { None }
     }
 
     /// The last damaged entry, up to which the log should be purged. Returns `None` if no entry is
@@ -508,8 +536,9 @@ impl ApplyProgress {
     pub(crate) fn damaged_purge_index(&self, log: &ShardLog) -> Option<u64> {
         // A purge index of 0 means none, so entry 0 goes together with entry 1.
         let damaged = log.damaged()?.max(1);
+
         let space = self.metadata.volume.space();
         let max_bytes = space.copy_room().min(KEPT_SEGMENTS * space.segment_bytes());
-        (self.rows.live_log_bytes() <= max_bytes).then_some(damaged)
+        if self.rows.live_log_bytes() <= max_bytes { Some(damaged) } else { None }
     }
 }

@@ -54,6 +54,7 @@ impl ApplyLoop {
         if required.is_none_or(|required| snapshot_index < Some(required.0)) {
             return Ok(());
         }
+
         run_in_place(|| self.state.install(&snapshot.meta, &snapshot.snapshot))?;
         *self.current.lock() = Some(snapshot);
         tracing::warn!(shard = self.state.shard.0, "replaced the rows of the halted replica");
@@ -70,17 +71,21 @@ impl ApplyLoop {
                 *self.state.halted.lock() = None;
                 break;
             }
+
             let entries = self.read_entries(from).await?;
-            let (first, count) = (entries.first().map(|entry| entry.log_id.index), entries.len());
+            let first = entries.first().map(|entry| entry.log_id.index);
+            let count = entries.len();
             // The first entry of a log can have any index.
             if first.is_none_or(|first| applied.is_some() && first != from) {
                 return Err(missing_entry(from));
             }
+
             if run_in_place(|| self.state.apply(entries))?.len() < count {
                 // The shard has halted again, at a later entry.
                 break;
             }
         }
+
         // Wakes tasks that wait until the shard continues.
         self.state.applied_index.send_modify(|_| {});
         Ok(())
@@ -119,7 +124,8 @@ impl RaftStateMachine<Config> for ApplyLoop {
     {
         let mut committed = entries.fuse();
         while let Some(first) = committed.next().await {
-            let (mut entries, mut responders) = (Vec::new(), Vec::new());
+            let mut entries = Vec::new();
+            let mut responders = Vec::new();
             let applied = self.state.position.lock().applied;
             // `ready_chunks` would allocate room for a full batch each time.
             let ready = std::iter::from_fn(|| committed.next().now_or_never().flatten());
@@ -133,21 +139,27 @@ impl RaftStateMachine<Config> for ApplyLoop {
                     responders.push(responder);
                 }
             }
+
             if self.state.halted_at().is_some() {
                 // Dropping the responders reports to the callers that the outcome is unknown.
                 continue;
             }
+
             // The entries are committed, so the replies need not wait for the local fsync. Only the
             // flush of rows does.
             if let Some(last) = entries.last() {
                 self.log.wait_for_sync_backlog(last.log_id.index).await?;
             }
+
             let bytes: usize = entries.iter().map(payload_bytes).sum();
-            let apply = || self.state.apply(entries);
             // This task has just woken Raft's core, which runs next on this thread. A large batch
             // would block it, so that nothing is appended, sent or committed meanwhile.
-            let answers =
-                if bytes <= MAX_APPLY_INLINE_BYTES { apply()? } else { run_in_place(apply)? };
+            let answers = if bytes <= MAX_APPLY_INLINE_BYTES {
+                self.state.apply(entries)?
+            } else {
+                run_in_place(|| self.state.apply(entries))?
+            };
+
             for (responder, answer) in responders.into_iter().zip(answers) {
                 if let Some(responder) = responder {
                     responder.send(answer);
@@ -169,6 +181,7 @@ impl RaftStateMachine<Config> for ApplyLoop {
         // An installation opens a database and loads the state machine, and a node that was down
         // gets snapshots of many shards at once. So it must not block the runtime's worker threads.
         run_in_place(|| self.state.install(meta, &snapshot))?;
+
         // Raft installs only snapshots that include all entries that it has passed.
         *self.state.halted.lock() = None;
         *self.current.lock() = Some(Snapshot { meta: meta.clone(), snapshot });
@@ -185,10 +198,13 @@ impl RaftStateMachine<Config> for ApplyLoop {
         if current.is_some() || nothing_applied {
             return Ok(current);
         }
+
         // A starting node or a follower waits for this snapshot, so the slow relocation of bodies
         // is left out (`upto` is 0).
-        let built = self.snapshot_builder().build(0).await?;
-        Ok(Some(built.unwrap_or_else(|| unavailable(self.state.position.lock().meta()))))
+        match self.snapshot_builder().build(0).await? {
+            Some(snapshot) => Ok(Some(snapshot)),
+            None => Ok(Some(unavailable(self.state.position.lock().meta()))),
+        }
     }
 }
 
@@ -212,14 +228,16 @@ impl RaftSnapshotBuilder<Config> for RowSnapshotBuilder {
 
         let applied = meta.last_log_id.map_or(0, |id| id.index);
         let max_unrelocated = self.state.max_unrelocated.load(Ordering::Relaxed);
-        let relocate_upto = self.state.relocation_index(&self.log).unwrap_or(0).min(applied);
-        let snapshot =
-            self.build(relocate_upto.max(applied.saturating_sub(max_unrelocated))).await?;
+        let needed_upto = self.state.relocation_index(&self.log).unwrap_or(0).min(applied);
+        let requested_upto = applied.saturating_sub(max_unrelocated);
+        let snapshot = self.build(needed_upto.max(requested_upto)).await?;
+
         if self.state.metadata.volume.space().is_short() {
             // Its hard links would keep the files that compactions delete.
             let unlinked = self.current.lock().take();
             run_in_place(|| drop(unlinked));
         }
+
         // Resets the request for relocation, unless a different one has arrived meanwhile.
         let _ = self.state.max_unrelocated.compare_exchange(
             max_unrelocated,
@@ -227,6 +245,7 @@ impl RaftSnapshotBuilder<Config> for RowSnapshotBuilder {
             Ordering::Relaxed,
             Ordering::Relaxed,
         );
+
         // Raft ignores a snapshot without entries, so it purges nothing for it.
         Ok(snapshot.unwrap_or_else(|| unavailable(SnapshotMeta::default())))
     }
@@ -244,14 +263,16 @@ impl RowSnapshotBuilder {
         let rows = Arc::clone(&self.state.rows);
         self.state.unflushed_bytes.store(0, Ordering::Relaxed);
         let relocated = self.state.relocated_index.load(Ordering::Relaxed);
-        let flush = move || {
+
+        let flushed = run_blocking(move || {
             let relocation = if upto > relocated { rows.relocate_bodies(upto) } else { Ok(()) };
             match relocation.and_then(|()| rows.checkpoint()) {
+                Ok(checkpoint) => Ok(Some(checkpoint)),
                 Err(_) if rows.damage().is_some() || rows.latent_damage().is_some() => Ok(None),
-                flushed => flushed.map(Some).map_err(io::Error::other),
+                Err(failure) => Err(io::Error::other(failure)),
             }
-        };
-        let Some((position, data)) = run_blocking(flush).await.map_err(io::Error::other)?? else {
+        });
+        let Some((position, data)) = flushed.await.map_err(io::Error::other)?? else {
             return Ok(None);
         };
 

@@ -28,19 +28,22 @@ impl BloomFilter {
     pub(super) fn from_hashes(count: usize, hashes: impl Iterator<Item = u64>) -> Self {
         let mut filter = Self::with_capacity(2 * count);
         filter.key_count = count;
-        hashes.for_each(|hash| filter.set(hash));
+        for hash in hashes {
+            filter.set(hash);
+        }
         filter
     }
 
     /// Adds a key. Returns false if the filter is full; the caller then makes a larger one.
     #[must_use]
     pub(super) fn insert(&mut self, hash: u64) -> bool {
-        let has_room = self.key_count < self.words.len() * KEYS_PER_WORD;
-        if has_room {
-            self.key_count += 1;
-            self.set(hash);
+        if self.key_count >= self.words.len() * KEYS_PER_WORD {
+            return false;
         }
-        has_room
+
+        self.key_count += 1;
+        self.set(hash);
+        true
     }
 
     /// Returns false only if the key was never added.

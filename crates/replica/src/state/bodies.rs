@@ -56,7 +56,10 @@ impl BodyIndexEntry {
 /// Decodes an entry of the body index.
 pub(super) fn decode_index_entry(mut bytes: &[u8]) -> Result<BodyIndexEntry, StoreFailure> {
     if bytes.len() != INDEX_ENTRY_BYTES {
-        return Err(StoreFailure(format!("an entry of the body index has {} bytes", bytes.len())));
+        return Err(StoreFailure::new(format!(
+            "an entry of the body index has {} bytes",
+            bytes.len()
+        )));
     }
 
     let location =
@@ -67,7 +70,7 @@ pub(super) fn decode_index_entry(mut bytes: &[u8]) -> Result<BodyIndexEntry, Sto
 /// Decodes the key of a body.
 pub(super) fn decode_body_ref(key: &[u8]) -> Result<BodyRef, StoreFailure> {
     let number = <[u8; 8]>::try_from(key)
-        .map_err(|_| StoreFailure("the key of a body is not 8 bytes long".to_owned()))?;
+        .map_err(|_| StoreFailure::new("the key of a body is not 8 bytes long".to_owned()))?;
     Ok(BodyRef(u64::from_be_bytes(number)))
 }
 
@@ -84,11 +87,11 @@ struct EntrySlice {
 
 impl EntrySlices {
     pub(super) fn new(entries: &[(LogIndex, Bytes)]) -> Self {
-        let slice = |(index, bytes): &(LogIndex, Bytes)| {
+        let slices = entries.iter().map(|(index, bytes)| {
             let start = bytes.as_ptr().addr();
             EntrySlice { start, end: start + bytes.len(), index: index.0 }
-        };
-        let mut slices: Vec<_> = entries.iter().map(slice).collect();
+        });
+        let mut slices: Vec<_> = slices.collect();
         slices.sort_unstable();
         Self(slices)
     }
@@ -101,6 +104,7 @@ impl EntrySlices {
         if start + bytes.len() > entry.end {
             return None;
         }
+
         Some(BodyLocation {
             index: entry.index,
             offset: u32::try_from(start - entry.start).ok()?,
@@ -123,29 +127,49 @@ pub(super) fn encode_body(out: &mut Writer, body: BodyRef, checksum: u32, bytes:
     out.raw(bytes);
 }
 
+/// What precedes the bytes of a body in [`BODIES_FILE`].
+struct RecordHeader {
+    body: BodyRef,
+    body_bytes: usize,
+    checksum: u32,
+}
+
+impl RecordHeader {
+    fn decode(header: &[u8; HEADER_BYTES]) -> Result<Self, DecodeError> {
+        let mut fields = Reader::new(Bytes::copy_from_slice(header));
+        Ok(Self {
+            body: BodyRef(fields.u64()?),
+            body_bytes: fields.count(MAX_BODY_BYTES)?,
+            checksum: fields.u32()?,
+        })
+    }
+}
+
 /// Bodies with their bytes, in the order of [`BODIES_FILE`].
 pub(super) type DecodedBodies<'a> = Vec<(BodyRef, &'a [u8])>;
 
 /// Decodes the whole records at the start of `input`. Returns them, and the rest of the input.
-/// Fails if a checksum is wrong.
+/// Fails with `InvalidData` if a length or a checksum is wrong.
 pub(super) fn decode_bodies(mut input: &[u8]) -> io::Result<(DecodedBodies<'_>, &[u8])> {
-    let damaged = |what: &str| {
-        io::Error::new(io::ErrorKind::InvalidData, format!("bodies of a snapshot: {what}"))
-    };
     let mut bodies = Vec::new();
     while let Some((header, rest)) = input.split_first_chunk::<HEADER_BYTES>() {
-        let mut fields = Reader::new(Bytes::copy_from_slice(header));
-        let mut decode = || Ok((fields.u64()?, fields.count(MAX_BODY_BYTES)?, fields.u32()?));
-        let (body, body_bytes, checksum) =
-            decode().map_err(|_: DecodeError| damaged("a body is too large"))?;
+        // The header is complete, so only the length can be invalid.
+        let RecordHeader { body, body_bytes, checksum } =
+            RecordHeader::decode(header).map_err(|_| damaged("a body is too large"))?;
+
         let Some((bytes, rest)) = rest.split_at_checked(body_bytes) else { break };
         if crc32fast::hash(bytes) != checksum {
             return Err(damaged("a checksum is wrong"));
         }
-        bodies.push((BodyRef(body), bytes));
+
+        bodies.push((body, bytes));
         input = rest;
     }
     Ok((bodies, input))
+}
+
+fn damaged(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("bodies of a snapshot: {what}"))
 }
 
 /// Whether a chunk of [`BODIES_FILE`] ends after this body.
@@ -157,7 +181,8 @@ pub(super) fn decode_bodies(mut input: &[u8]) -> io::Result<(DecodedBodies<'_>, 
 pub(super) fn ends_chunk(body: BodyRef, record_bytes: u64) -> bool {
     // The hash of the id is spread evenly over 0..2^32. So a body ends its chunk with the
     // probability `record_bytes / BACKUP_CHUNK_BYTES`.
-    (body.0.wrapping_mul(GOLDEN_RATIO) >> 32) * BACKUP_CHUNK_BYTES < record_bytes << 32
+    let hash = body.0.wrapping_mul(GOLDEN_RATIO) >> 32;
+    hash * BACKUP_CHUNK_BYTES < record_bytes << 32
 }
 
 #[cfg(test)]

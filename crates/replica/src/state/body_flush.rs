@@ -7,7 +7,7 @@ use tercet_machine::{BodyRef, StoreFailure};
 
 use super::body_links::{ContentFate, LinkChanges};
 use super::flush::WriteState;
-use super::memtable::{BodyState, Memtable};
+use super::memtable::{BodyState, ChangedBody, Memtable};
 use super::tables::{BODIES, family};
 use super::{body_index, live_bytes};
 
@@ -18,18 +18,19 @@ pub(super) fn write(
     batch: &mut WriteBatch,
     memtable: &Memtable,
 ) -> Result<bool, StoreFailure> {
-    let older = memtable.bodies().filter(|(_, _, has_older)| *has_older);
-    let older: Vec<BodyRef> = older.map(|(body, ..)| body).collect();
+    let older = memtable.bodies().filter(|changed| changed.has_older);
+    let older: Vec<BodyRef> = older.map(|changed| changed.body).collect();
 
     let mut links = LinkChanges::default();
     let mut removed = links.remove(db, &older)?;
-    for (body, state, _) in memtable.bodies() {
+    for ChangedBody { body, state, .. } in memtable.bodies() {
         if let BodyState::Link(content) = state {
             links.add(body, *content);
         }
     }
     let known_contents = links.write(db, write_lock, batch)?;
 
+    // A content is deleted with its last link.
     let unused = known_contents.iter().filter(|(_, fate)| **fate == ContentFate::Unused);
     removed.extend(unused.map(|(content, _)| *content));
     removed.sort();
@@ -49,9 +50,12 @@ pub(super) fn write(
         }
     }
 
-    for (body, state, _) in
-        memtable.bodies().filter(|(body, ..)| !known_contents.contains_key(body))
-    {
+    for ChangedBody { body, state, .. } in memtable.bodies() {
+        // RocksDB has this content already.
+        if known_contents.contains_key(&body) {
+            continue;
+        }
+
         match state {
             BodyState::InLog(entry) => {
                 live_bytes += u64::from(entry.location.bytes);

@@ -65,8 +65,11 @@ pub(super) fn visit_after(
     visit: &mut dyn FnMut(BodyRef, BodyIndexEntry) -> Result<bool, StoreFailure>,
 ) -> Result<(), StoreFailure> {
     // Keys have 8 bytes, so each is below `to`.
-    let (from, to) = (after.map_or(0, |body| body.0).to_be_bytes(), [u8::MAX; 9]);
-    let (is_descending, is_one_time) = (false, true);
+    let from = after.map_or(0, |body| body.0).to_be_bytes();
+    let to = [u8::MAX; 9];
+    let is_descending = false;
+    let is_one_time = true;
+
     for row in PackedRows::of_body_index(db)?.scan(Some((&from, &to)), is_descending, is_one_time) {
         let (key, entry) = row?;
         let body = decode_body_ref(&key)?;

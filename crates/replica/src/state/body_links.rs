@@ -52,7 +52,7 @@ pub(super) struct LinkChanges {
     differences: BTreeMap<BodyRef, i64>,
 }
 
-/// What becomes of a content that RocksDB has already.
+/// What happens to a content that is already in RocksDB.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ContentFate {
     Stays,
@@ -83,7 +83,7 @@ impl LinkChanges {
         *self.differences.entry(content).or_default() += 1;
     }
 
-    /// Adds the changes to `batch`. Returns the contents that they concern, except for new ones.
+    /// Adds the changes to `batch`. Returns the fate of each affected content that is already in RocksDB.
     pub(super) fn write(
         mut self,
         db: &DB,
@@ -99,7 +99,8 @@ impl LinkChanges {
             let after = before.checked_add_signed(difference);
             let after = after.ok_or_else(|| failed("a content loses more links than it has"))?;
 
-            self.rows.insert(content, (after > 0).then_some(LinkRow::Count(after)));
+            let count_row = if after > 0 { Some(LinkRow::Count(after)) } else { None };
+            self.rows.insert(content, count_row);
             if before > 0 {
                 fates.insert(
                     content,

@@ -41,15 +41,16 @@ impl RocksRows {
         let flushed = bodies.iter().zip(&in_memtables).filter(|(_, state)| state.is_none());
         let flushed = flushed.map(|(body, _)| *body);
         let mut flushed = body_index::find_many(&self.db(), flushed)?.into_iter();
-        let entry = |state: Option<BodyState>| match state {
+
+        let entries = in_memtables.into_iter().map(|state| match state {
             Some(BodyState::InLog(entry)) => Some(entry),
             Some(BodyState::Stored(_) | BodyState::Link(_) | BodyState::Dropped) => None,
             None => flushed.next().flatten(),
-        };
-        Ok(in_memtables.into_iter().map(entry).collect())
+        });
+        Ok(entries.collect())
     }
 
-    /// Reads bodies from the log, with one read for those that lie side by side. A body is `None` if the log does not have
+    /// Reads bodies from the log, with one read for adjacent ones. A body is `None` if the log does not have
     /// it intact. Fails only if the disk is needed, and this thread must not wait for it.
     pub(super) fn read_neighbours(
         &self,
@@ -89,6 +90,7 @@ impl RocksRows {
             Some(BodyState::Link(_) | BodyState::Dropped) => return Ok(None),
             Some(BodyState::InLog(_)) | None => {}
         }
+
         let db = self.db();
         let bytes = db.get_cf_opt(family(&db, BODIES)?, body.0.to_be_bytes(), &read_options());
         Ok(bytes.map_err(failed)?.map(Bytes::from))
@@ -110,6 +112,7 @@ impl RocksRows {
         quarantine: impl FnOnce(BodyIndexEntry, &StoreFailure),
     ) -> Result<Option<Bytes>, StoreFailure> {
         let Some(entry) = self.index_entry(body)? else { return self.stored_body(body) };
+
         match read_log_body(&self.log, body, &entry) {
             Ok(Some(bytes)) => return Ok(Some(bytes)),
             Ok(None) => {}
@@ -120,6 +123,7 @@ impl RocksRows {
             // The body was deleted or repaired meanwhile.
             Err(_) => return self.stored_body(body),
         }
+
         // The log was purged: the body was relocated or deleted meanwhile.
         if let Some(stored) = self.stored_body(body)? {
             return Ok(Some(stored));
@@ -127,7 +131,8 @@ impl RocksRows {
         if self.index_entry(body)?.is_none() {
             return Ok(None);
         }
-        let missing = StoreFailure(format!(
+
+        let missing = StoreFailure::new(format!(
             "body {} is missing: entry {} is not in the log any more",
             body.0, entry.location.index
         ));
@@ -136,8 +141,8 @@ impl RocksRows {
     }
 }
 
-/// Extends `span` over the following bodies of the same log entry, as far as the read buffer serves it. Returns the new
-/// span, and the number of bodies that were added.
+/// Extends `span` over the following bodies of the same log entry, as far as the read buffer serves it.
+/// Returns the new span, and the number of bodies that were added.
 fn span_with_neighbours(
     mut span: BodyLocation,
     following: &[Option<BodyIndexEntry>],

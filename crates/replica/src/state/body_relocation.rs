@@ -32,14 +32,14 @@ pub(super) fn read_log_body(
     if entry.matches(&bytes) {
         return Ok(Some(bytes));
     }
-    Err(StoreFailure(format!(
+    Err(StoreFailure::new(format!(
         "body {} in entry {} of the log has a wrong checksum",
         body.0, entry.location.index
     )))
 }
 
 pub(super) fn missing(body: BodyRef) -> StoreFailure {
-    StoreFailure(format!("body {} is not in the log any more", body.0))
+    StoreFailure::new(format!("body {} is not in the log any more", body.0))
 }
 
 /// Copies the bodies of entries up to `upto` from the log into the store. Damaged bodies stay in
@@ -54,10 +54,12 @@ pub(super) fn relocate(
     let mut batch = Vec::new();
     let mut batch_bytes = 0;
     let mut throttle = Throttle::start();
+
     body_index::visit(db, &mut |body, entry| {
         if entry.location.index > upto {
             return Ok(());
         }
+
         let bytes = match read_log_body(log, body, &entry) {
             Ok(Some(bytes)) => bytes,
             // The body was deleted since the scan began, and its log entry was purged.
@@ -71,6 +73,7 @@ pub(super) fn relocate(
                 return Ok(());
             }
         };
+
         batch_bytes += bytes.len();
         batch.push((body, bytes));
         if batch_bytes >= RELOCATION_BATCH_BYTES || batch.len() >= RELOCATION_BATCH_BODIES {
@@ -80,6 +83,7 @@ pub(super) fn relocate(
         }
         Ok(())
     })?;
+
     store_bodies(db, batch, store)
 }
 
@@ -87,23 +91,28 @@ pub(super) fn relocate(
 pub(super) fn drop_damaged_bodies(rows: &dyn RowEngine) -> Result<usize, StoreFailure> {
     let damaged = rows.quarantine();
     let mut changes = Rows::default();
-    damaged.iter().for_each(|(body, _)| changes.drop_body(*body));
+    for (body, _) in &damaged {
+        changes.drop_body(*body);
+    }
+
     rows.commit(Some(changes), &[], &rows.position()?)?;
     Ok(damaged.len())
 }
 
 /// Limits background work to half of the time, so that commits continue.
-struct Throttle(Instant);
+struct Throttle {
+    step_began: Instant,
+}
 
 impl Throttle {
     fn start() -> Self {
-        Self(Instant::now())
+        Self { step_began: Instant::now() }
     }
 
     /// Sleeps for as long as the last step took.
     fn pause(&mut self) {
-        thread::sleep(self.0.elapsed().min(MAX_RELOCATION_PAUSE));
-        self.0 = Instant::now();
+        thread::sleep(self.step_began.elapsed().min(MAX_RELOCATION_PAUSE));
+        self.step_began = Instant::now();
     }
 }
 

@@ -1,17 +1,17 @@
-//! Gives back the space of deleted rows and bodies.
+//! Frees the space of deleted rows and bodies.
 //!
 //! RocksDB frees that space only in compactions, and only writes start those. A node has no writes
 //! after a drain, or while it refuses sends.
 
-use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
+use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, LiveFile};
 use tercet_machine::StoreFailure;
 
 use super::tables::{BLOB_GC_FRACTION, BODIES, FAMILIES, failed, family, flush_families};
 use crate::volume::VolumeSpace;
 
-/// While space is short, a column family is compacted if at least one part in this many is dead.
+/// While space is short, a column family is compacted if more than this fraction (1/n) of it is dead.
 const DEAD_DIVISOR: u64 = 8;
-/// Otherwise the live bodies of blob files are copied only at this share.
+/// Otherwise the live bodies of blob files are copied only if more than this fraction is dead.
 const RELAXED_DEAD_DIVISOR: u64 = 2;
 
 /// The property with the size of the blob files that are in use.
@@ -34,11 +34,6 @@ pub(super) fn compact_dead(db: &DB, space: VolumeSpace) -> Result<bool, StoreFai
         return Ok(false);
     }
 
-    // A compaction copies the live bodies of this fraction of the blob files, oldest first.
-    let set_blob_gc = |fraction: f64| {
-        let option = ("blob_garbage_collection_age_cutoff", &*format!("{fraction:.6}"));
-        db.set_options_cf(bodies, &[option]).map_err(failed)
-    };
     // A relocation may use its room at the same time.
     let room = space.copy_room() / 2;
     let affordable = (room as f64 / blob_bytes.max(1) as f64).min(1.0);
@@ -47,27 +42,42 @@ pub(super) fn compact_dead(db: &DB, space: VolumeSpace) -> Result<bool, StoreFai
 
     flush_families(db)?;
     let files = db.live_files().map_err(failed)?;
-    let is_due = |name: &&str| {
-        let files = || files.iter().filter(|file| file.column_family_name == *name);
-        let deletions: u64 = files().map(|file| file.num_deletions).sum();
-        match *name {
-            // A few bodies can have most of the bytes.
-            BODIES => deletions > 0 || has_dead_blobs,
-            _ if !space.is_short() => false,
-            _ => deletions > files().map(|file| file.num_entries).sum::<u64>() / DEAD_DIVISOR,
-        }
-    };
-    let due: Vec<&str> = FAMILIES.into_iter().filter(is_due).collect();
+    let due: Vec<&str> =
+        FAMILIES.into_iter().filter(|name| is_due(name, &files, space, has_dead_blobs)).collect();
     if due.is_empty() {
         return Ok(false);
     }
+
     let mut options = CompactOptions::default();
     options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
     // Blob files without live bodies are deleted even if none is copied.
-    set_blob_gc(if has_dead_blobs { affordable } else { 0.0 })?;
+    set_blob_gc(db, bodies, if has_dead_blobs { affordable } else { 0.0 })?;
     for name in due {
         db.compact_range_cf_opt(family(db, name)?, None::<&[u8]>, None::<&[u8]>, &options);
     }
-    set_blob_gc(affordable.min(BLOB_GC_FRACTION))?;
+    set_blob_gc(db, bodies, affordable.min(BLOB_GC_FRACTION))?;
     Ok(true)
+}
+
+/// Whether the column family `name` has enough dead data for a compaction. `files` are those of all families.
+fn is_due(name: &str, files: &[LiveFile], space: VolumeSpace, has_dead_blobs: bool) -> bool {
+    let mut deletions = 0;
+    let mut entries = 0;
+    for file in files.iter().filter(|file| file.column_family_name == name) {
+        deletions += file.num_deletions;
+        entries += file.num_entries;
+    }
+
+    if name == BODIES {
+        // A few bodies can have most of the bytes.
+        deletions > 0 || has_dead_blobs
+    } else {
+        space.is_short() && deletions > entries / DEAD_DIVISOR
+    }
+}
+
+/// Makes compactions copy the live bodies of this fraction of the blob files, oldest first.
+fn set_blob_gc(db: &DB, bodies: &ColumnFamily, fraction: f64) -> Result<(), StoreFailure> {
+    let cutoff = format!("{fraction:.6}");
+    db.set_options_cf(bodies, &[("blob_garbage_collection_age_cutoff", &cutoff)]).map_err(failed)
 }

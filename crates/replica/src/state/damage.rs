@@ -1,15 +1,15 @@
 //! Whether the rows of a replica are damaged. Such a replica halts, and gets a snapshot from another one
 //! (see `shard::halt`).
 //!
-//! Damage is *latent* while only a checkpoint or the checksum of a whole file shows it.
-//! Each read has a checksum of its own,
-//! so such a replica can still serve, and does so if no other one is intact (see `shard::repair`).
+//! Damage is *latent* while only a checkpoint or the checksum of a whole file shows it. Each read has a
+//! checksum of its own, so such a replica can still serve, and does so if no other one is intact (see
+//! `shard::repair`).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use parking_lot::Mutex;
-use tercet_machine::StoreFailure;
+use tercet_machine::{StoreFailure, StoreFailureKind};
 
 /// RocksDB's errors about damaged files begin with this word.
 const CORRUPTION: &str = "Corruption";
@@ -22,23 +22,39 @@ const UNRELATED_ERRORS: [&str; 5] = [
     "Read-only file system",
 ];
 
-/// The error for a damaged file, in the form of RocksDB's own.
-pub(super) fn corruption(what: impl std::fmt::Display) -> StoreFailure {
-    StoreFailure(format!("{CORRUPTION}: {what}"))
+/// The kind of the error with this text. RocksDB's status reaches Rust only as text: even
+/// `rocksdb::Error::kind` reads the first word.
+pub(super) fn kind_of(text: &str) -> StoreFailureKind {
+    if text.starts_with(CORRUPTION) {
+        return StoreFailureKind::Corruption;
+    }
+    StoreFailureKind::Other
 }
 
+/// The error for damage that RocksDB has not reported as such. Operators read the same word for both.
+pub(super) fn corruption(what: impl std::fmt::Display) -> StoreFailure {
+    StoreFailure { kind: StoreFailureKind::Corruption, message: format!("Corruption: {what}") }
+}
+
+/// Whether a file of the database is missing. RocksDB passes the system's error on only as text.
+pub(super) fn is_file_missing(error: &rocksdb::Error) -> bool {
+    error.as_ref().contains("No such file")
+}
+
+/// Whether a file is damaged.
 pub(super) fn is_corruption(failure: &StoreFailure) -> bool {
-    failure.0.starts_with(CORRUPTION)
+    failure.kind == StoreFailureKind::Corruption
 }
 
 /// Whether a failed read shows damage, such as a wrong checksum, a bad sector or a missing file.
 pub(super) fn shows_damage(failure: &StoreFailure) -> bool {
-    !UNRELATED_ERRORS.iter().any(|text| failure.0.contains(text))
+    !UNRELATED_ERRORS.iter().any(|text| failure.message.contains(text))
 }
 
 /// The first damage that was found in a database.
 #[derive(Default)]
 pub(super) struct Damage {
+    /// The error that has halted the replica, or is about to.
     halting: Mutex<Option<String>>,
     /// The error of each damaged file, or of its database.
     latent: Mutex<BTreeMap<PathBuf, String>>,
@@ -58,14 +74,14 @@ impl Damage {
 
     pub(super) fn report_latent(&self, path: PathBuf, failure: &StoreFailure) {
         if shows_damage(failure) {
-            self.latent.lock().insert(path, failure.0.clone());
+            self.latent.lock().insert(path, failure.message.clone());
         }
     }
 
     pub(super) fn report_read(&self, failure: &StoreFailure) {
-        // There an error means only that the disk is needed.
+        // In a memory-only read, an error means only that the disk is needed.
         if !crate::memory_only::is_on() && shows_damage(failure) {
-            self.halting.lock().get_or_insert_with(|| failure.0.clone());
+            self.halting.lock().get_or_insert_with(|| failure.message.clone());
         }
     }
 

@@ -1,4 +1,4 @@
-//! The interface of a row store, which holds the state of a shard: its rows (key-value pairs) and
+//! The interface of a row store, which stores the state of a shard: its rows (key-value pairs) and
 //! its message bodies. It is implemented over RocksDB, and in memory for simulations.
 //!
 //! Most bodies are not copied into the store, but stay in the Raft log entries that brought them.
@@ -69,7 +69,7 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
         position: &Position,
     ) -> Result<(), StoreFailure>;
 
-    /// Brings the first `rows` stored rows of a range into memory. Commits do not wait for it.
+    /// Loads the first `rows` stored rows of a range into the cache. Commits do not wait for it.
     fn prefetch(
         &self,
         _range: tercet_machine::ScanRange<'_>,
@@ -147,10 +147,10 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
     /// Deletes all content but `position`, to make room for a snapshot. Until one is installed, the store
     /// has [`Self::damage`], also after a restart.
     fn discard(&self, _position: &Position) -> Result<(), StoreFailure> {
-        Err(StoreFailure("rows in memory take no space on the disk".to_owned()))
+        Err(StoreFailure::new("rows in memory take no space on the disk".to_owned()))
     }
 
-    /// Whether no snapshot has followed [`Self::discard`] yet. Reads then find no rows.
+    /// Whether the rows were discarded, and no snapshot was installed since. Reads then find no rows.
     fn is_discarded(&self) -> bool {
         false
     }
@@ -192,6 +192,7 @@ pub(crate) fn visit_all(
 
 /// Decodes a stored position.
 pub(crate) fn read_position(value: Vec<u8>) -> Result<Position, StoreFailure> {
-    Position::from_bytes(&Bytes::from(value))
-        .map_err(|error| StoreFailure(format!("the position of the rows does not decode: {error}")))
+    Position::from_bytes(&Bytes::from(value)).map_err(|error| {
+        StoreFailure::new(format!("the position of the rows does not decode: {error}"))
+    })
 }

@@ -25,7 +25,7 @@ use super::body_flush;
 use super::damage::Damage;
 use super::live_bytes::{self, LivePart};
 use super::memtable::{Memtable, Memtables};
-use super::packed_rows::{PackedRows, StoredChange};
+use super::packed_rows::PackedRows;
 use super::tables::{POSITION, ROWS, failed, family, no_wal};
 use crate::log::ShardLog;
 
@@ -33,8 +33,8 @@ use crate::log::ShardLog;
 /// records.
 #[derive(Default)]
 pub(super) struct WriteState {
-    /// Whether RocksDB may hold message bodies. Only then must a dropped body be deleted there too.
-    /// Most stores never hold any, because the bodies stay in the Raft log.
+    /// Whether RocksDB may contain message bodies. Only then must a dropped body be deleted there too.
+    /// Most stores never contain any, because the bodies stay in the Raft log.
     pub has_bodies: bool,
     pub live_bytes: LivePart,
 }
@@ -116,11 +116,11 @@ impl RowStore {
 
         // The rows are iterated only once, because most of them are not in the processor's cache any more.
         let mut other_rows = Vec::new();
-        let dense_rows = memtable.rows().filter_map(|(key, value, has_older)| {
-            if self.dense.is_some_and(|dense| dense.contains(key)) {
-                return Some(StoredChange { key, value, has_older });
+        let dense_rows = memtable.rows().filter_map(|change| {
+            if self.dense.is_some_and(|dense| dense.contains(change.key)) {
+                return Some(change);
             }
-            other_rows.push((key, value));
+            other_rows.push((change.key, change.value));
             None
         });
         PackedRows::of_rows(&db, self.dense)?.change(&state, &mut batch, dense_rows)?;
@@ -157,12 +157,17 @@ impl LastFlush {
     fn wait(&mut self) -> Result<(), StoreFailure> {
         let result = match std::mem::replace(self, Self::Done) {
             Self::Done => Ok(()),
-            Self::Running { thread, .. } => thread
-                .join()
-                .unwrap_or_else(|_| Err(StoreFailure("the flush of rows panicked".to_owned()))),
+            Self::Running { thread, .. } => thread.join().unwrap_or_else(|_| {
+                Err(StoreFailure::new("the flush of rows panicked".to_owned()))
+            }),
             Self::Failed(failure) => Err(failure),
         };
-        result.inspect_err(|failure| *self = Self::Failed(failure.clone()))
+
+        // A failure is final: each later call returns it too.
+        if let Err(failure) = &result {
+            *self = Self::Failed(failure.clone());
+        }
+        result
     }
 }
 
@@ -184,16 +189,19 @@ impl Flusher {
     pub(super) fn start_if_idle(&self) -> Result<(), StoreFailure> {
         // If the lock is taken, another thread is waiting for the last flush.
         let Some(mut last) = self.last.try_lock() else { return Ok(()) };
+
         let waits_for_log =
             matches!(&*last, LastFlush::Running { upto, .. } if !self.log.is_durable(*upto));
-        if waits_for_log { Ok(()) } else { self.start_next(&mut last).map(drop) }
+        if !waits_for_log {
+            self.start_next(&mut last)?;
+        }
+        Ok(())
     }
 
     /// Whether [`Self::start`] would have to wait.
     pub(super) fn is_running(&self) -> bool {
-        self.last.try_lock().is_none_or(
-            |last| matches!(&*last, LastFlush::Running { thread, .. } if !thread.is_finished()),
-        )
+        let Some(last) = self.last.try_lock() else { return true };
+        matches!(&*last, LastFlush::Running { thread, .. } if !thread.is_finished())
     }
 
     /// Freezes the active memtable and begins to flush it. Waits for the previous flush first.
@@ -205,17 +213,20 @@ impl Flusher {
     fn start_next(&self, last: &mut LastFlush) -> Result<Option<Arc<Memtable>>, StoreFailure> {
         last.wait()?;
         let Some(memtable) = self.store.memtables.freeze() else { return Ok(None) };
+
         let applied = memtable.position().and_then(|position| position.applied);
         let upto = applied.map_or(0, |applied| applied.index);
-        let (store, log, frozen) =
-            (Arc::clone(&self.store), self.log.clone(), Arc::clone(&memtable));
-        let flush = move || {
+        let store = Arc::clone(&self.store);
+        let log = self.log.clone();
+        let frozen = Arc::clone(&memtable);
+        let spawned = thread::Builder::new().name("row-flush".to_owned()).spawn(move || {
             block_on(log.wait_durable(upto)).map_err(failed)?;
             store.write(&frozen).inspect_err(|failure| store.damage.report_write(failure))?;
             store.memtables.drop_frozen();
             Ok(())
-        };
-        match thread::Builder::new().name("row-flush".to_owned()).spawn(flush) {
+        });
+
+        match spawned {
             Ok(thread) => *last = LastFlush::Running { thread, upto },
             Err(error) => {
                 let failure = failed(error);
@@ -223,6 +234,7 @@ impl Flusher {
                 return Err(failure);
             }
         }
+
         Ok(Some(memtable))
     }
 

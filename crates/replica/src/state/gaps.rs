@@ -12,7 +12,7 @@
 //! Gaps are a cache of one replica. They change the cost of a scan, and never its result.
 //!
 //! Invariant: no row is in a gap. A scan adds a gap only over keys that it has read, and holds the
-//! lock of the memtables meanwhile. A commit takes each key that it puts out of its gap.
+//! lock of the memtables meanwhile. A commit splits a gap at each key that it writes into it.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -39,7 +39,7 @@ pub(super) struct Gaps {
 }
 
 impl Gaps {
-    /// Takes the key of a row out of its gap, if it is in one.
+    /// Splits the gap that contains the key of a new row, if there is one.
     ///
     /// Each part gets half of the estimated tombstones. The part before the key always stays,
     /// because timers are deleted from the front. The other stays only if it has any left: rows that
@@ -51,6 +51,7 @@ impl Gaps {
         if gap.end <= *key.key() {
             return;
         }
+
         // A copy, because the key of a row may share a large buffer.
         let end = std::mem::replace(&mut gap.end, Key::copy_from_slice(key.key()));
         let tombstones = gap.tombstones / 2;
@@ -58,6 +59,7 @@ impl Gaps {
         if start == key {
             self.by_start.remove(key);
         }
+
         let after = successor(key.key());
         if tombstones > 0 && end > after && self.by_start.len() < MAX_GAPS {
             self.by_start.insert(after.into(), Gap { end, tombstones });
@@ -75,10 +77,12 @@ impl Gaps {
             let other_start = other_start.clone();
             self.by_start.remove(&other_start);
         }
+
         if self.by_start.len() >= MAX_GAPS {
             // Most of them are no longer scanned. Scans find the others again.
             self.by_start.clear();
         }
+
         // Halving ignores the width of a part, so the estimate may be far too low. With this floor,
         // eight puts between two scans lose no part of a gap.
         gap.tombstones = gap.tombstones.max(MIN_GAP_TOMBSTONES * MIN_GAP_TOMBSTONES);
@@ -93,10 +97,10 @@ impl Gaps {
     fn first_in(&self, range: ScanRange<'_>) -> Option<(Key, Key)> {
         let ScanRange { from, to, is_descending } = range;
         let bound = if is_descending { Excluded(to) } else { Included(from) };
-        let (start, gap) = self
-            .last_before(bound)
-            .filter(|(_, gap)| *gap.end > *from)
-            .or_else(|| self.by_start.range::<[u8], _>((Included(from), Excluded(to))).next())?;
+        let (start, gap) = match self.last_before(bound) {
+            Some((start, gap)) if *gap.end > *from => (start, gap),
+            _ => self.by_start.range::<[u8], _>((Included(from), Excluded(to))).next()?,
+        };
         Some((start.key().clone(), gap.end.clone()))
     }
 }
@@ -132,7 +136,9 @@ where
         tombstones: 0,
         tombstones_ahead: 0,
     };
-    let (mut rest_from, mut rest_to) = (Key::copy_from_slice(from), Key::copy_from_slice(to));
+
+    let mut rest_from = Key::copy_from_slice(from);
+    let mut rest_to = Key::copy_from_slice(to);
     while rest_from < rest_to {
         let rest = ScanRange { from: &rest_from, to: &rest_to, is_descending };
         // The lock is not held during the visit, which may scan too.
@@ -142,9 +148,11 @@ where
             Some((start, _)) => ScanRange { to: start, ..rest },
             None => rest,
         };
+
         if part.from < part.to && !scan.read(newer(part), stored(part))? {
             return Ok(());
         }
+
         let Some((start, end)) = gap else { break };
         scan.has_jumped = true;
         if is_descending {
@@ -153,6 +161,7 @@ where
             rest_from = end;
         }
     }
+
     scan.add_gap(|| Key::copy_from_slice(if is_descending { from } else { to }));
     Ok(())
 }
@@ -175,6 +184,20 @@ struct Scan<'a> {
     tombstones_ahead: u64,
 }
 
+/// The tombstones that this thread has passed in RocksDB.
+fn skipped_tombstones(counters: &PerfContext) -> u64 {
+    counters.metric(PerfMetric::InternalDeleteSkippedCount)
+}
+
+/// Whether a scan meets `key` before the next row of RocksDB, `stored`.
+fn comes_before(key: &[u8], stored: Option<&StoredRow>, is_descending: bool) -> bool {
+    match stored {
+        Some((stored_key, _)) if is_descending => *key > **stored_key,
+        Some((stored_key, _)) => *key < **stored_key,
+        None => true,
+    }
+}
+
 impl Scan<'_> {
     /// Merges the rows of a part without gaps. Returns whether the scan continues.
     fn read(
@@ -182,38 +205,43 @@ impl Scan<'_> {
         newer: impl Iterator<Item = MemtableRow>,
         mut stored: impl Iterator<Item = Result<StoredRow, StoreFailure>>,
     ) -> Result<bool, StoreFailure> {
-        let (mut newer, is_descending) = (newer.peekable(), self.is_descending);
+        let mut newer = newer.peekable();
+        let is_descending = self.is_descending;
         let counters = PerfContext::default();
-        let skipped = || counters.metric(PerfMetric::InternalDeleteSkippedCount);
+
         loop {
             // Each time, because the visit may have read a row, which turns the counters off.
             set_perf_stats(PerfStatsLevel::EnableCount);
-            let skipped_before = skipped();
+            let skipped_before = skipped_tombstones(&counters);
             let older = stored.next().transpose()?;
             self.tombstones += self.tombstones_ahead;
-            self.tombstones_ahead = skipped() - skipped_before;
-            let comes_first = |(key, _): &MemtableRow| match &older {
-                Some((older, _)) if is_descending => **key > **older,
-                Some((older, _)) => **key < **older,
-                None => true,
-            };
-            while let Some((key, value)) = newer.next_if(comes_first) {
+            self.tombstones_ahead = skipped_tombstones(&counters) - skipped_before;
+
+            // The rows of the memtables that come before the next row of RocksDB.
+            while let Some((key, value)) =
+                newer.next_if(|(key, _)| comes_before(key, older.as_ref(), is_descending))
+            {
                 self.pass(&key, value.as_deref());
-                // A stopped scan goes on to where the tombstones may be, so that the next one need
-                // not pass them.
+                // A stopped scan continues up to where the tombstones may be, so that the next scan
+                // can jump over them.
                 if self.is_stopped && self.tombstones_ahead < MIN_GAP_TOMBSTONES {
                     return Ok(false);
                 }
             }
+
             let Some((key, value)) = older else {
                 return Ok(true);
             };
             let newest = newer.next_if(|(newer, _)| **newer == *key);
-            let value = newest.as_ref().map_or(Some(&*value), |(_, value)| value.as_deref());
+            let value = match &newest {
+                Some((_, newest_value)) => newest_value.as_deref(),
+                None => Some(&*value),
+            };
             if self.is_stopped {
                 self.end_run(&key);
                 return Ok(false);
             }
+
             self.pass(&key, value);
             if value.is_some() {
                 self.tombstones_ahead = 0;
@@ -231,17 +259,24 @@ impl Scan<'_> {
             return;
         };
         self.end_run(key);
-        self.is_stopped = self.is_stopped || !(self.visit)(key, value);
+        if !self.is_stopped {
+            self.is_stopped = !(self.visit)(key, value);
+        }
     }
 
     /// Ends the run before `key`, and begins the next one after it.
     fn end_run(&mut self, key: &[u8]) {
         let is_descending = self.is_descending;
         self.add_gap(|| if is_descending { successor(key) } else { Key::copy_from_slice(key) });
+
         self.edge.clear();
         self.edge.extend_from_slice(key);
-        self.edge.extend((!is_descending).then_some(0));
-        (self.has_jumped, self.tombstones) = (false, 0);
+        if !is_descending {
+            // The successor of the key.
+            self.edge.push(0);
+        }
+        self.has_jumped = false;
+        self.tombstones = 0;
         self.tombstones_ahead = self.tombstones_ahead.saturating_sub(MIN_GAP_TOMBSTONES);
     }
 
@@ -251,7 +286,9 @@ impl Scan<'_> {
         if tombstones < MIN_GAP_TOMBSTONES && !self.has_jumped {
             return;
         }
-        let (edge, far_edge) = (Key::copy_from_slice(&self.edge), far_edge());
+
+        let edge = Key::copy_from_slice(&self.edge);
+        let far_edge = far_edge();
         let (start, end) = if self.is_descending { (far_edge, edge) } else { (edge, far_edge) };
         if start < end {
             self.gaps.lock().add(start, Gap { end, tombstones });

@@ -18,8 +18,10 @@ const KEY: &str = "live_bytes";
 
 /// The sum of the body index.
 pub(super) fn read(db: &DB) -> Result<u64, StoreFailure> {
-    let value = db.get_cf(family(db, POSITION)?, KEY).map_err(failed)?;
-    value.map_or(Ok(0), |value| u64::from_bytes(&value.into()).map_err(failed))
+    match db.get_cf(family(db, POSITION)?, KEY).map_err(failed)? {
+        Some(value) => u64::from_bytes(&value.into()).map_err(failed),
+        None => Ok(0),
+    }
 }
 
 pub(super) fn write(db: &DB, batch: &mut WriteBatch, bytes: u64) -> Result<(), StoreFailure> {

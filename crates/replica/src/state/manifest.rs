@@ -43,13 +43,19 @@ const FILE_CHECKSUM: u64 = 7;
 /// manifest is damaged.
 pub(super) fn checksums(manifest: &[u8]) -> Option<BTreeMap<String, u32>> {
     let records = join_fragments(manifest)?;
-    let mut fields = Fields(&records);
+    let mut fields = Fields { unread: &records };
     let mut checksums = BTreeMap::new();
 
-    while !fields.0.is_empty() {
+    while !fields.unread.is_empty() {
         match fields.number()? {
-            NEW_FILE => checksums.extend([fields.table_file()?]),
-            NEW_BLOB_FILE => checksums.extend([fields.blob_file()?]),
+            NEW_FILE => {
+                let (name, crc) = fields.table_file()?;
+                checksums.insert(name, crc);
+            }
+            NEW_BLOB_FILE => {
+                let (name, crc) = fields.blob_file()?;
+                checksums.insert(name, crc);
+            }
             tag => fields.skip_entry(tag)?,
         }
     }
@@ -77,18 +83,20 @@ fn join_fragments(manifest: &[u8]) -> Option<Vec<u8>> {
     Some(records)
 }
 
-/// The unread part of the records.
-struct Fields<'a>(&'a [u8]);
+/// Reads the fields of the records, one after the other.
+struct Fields<'a> {
+    unread: &'a [u8],
+}
 
 impl<'a> Fields<'a> {
     fn number(&mut self) -> Option<u64> {
-        prost::encoding::decode_varint(&mut self.0).ok()
+        prost::encoding::decode_varint(&mut self.unread).ok()
     }
 
     fn string(&mut self) -> Option<&'a [u8]> {
         let length = usize::try_from(self.number()?).ok()?;
-        let (string, rest) = self.0.split_at_checked(length)?;
-        self.0 = rest;
+        let (string, rest) = self.unread.split_at_checked(length)?;
+        self.unread = rest;
         Some(string)
     }
 

@@ -45,8 +45,9 @@ tercet_machine::layout!(struct RowsImage { position, rows, bodies });
 
 impl RowsImage {
     fn load(image: &Bytes) -> Result<StoreAtPosition, StoreFailure> {
-        let Self { position, rows, bodies } = Self::from_bytes(image)
-            .map_err(|error| StoreFailure(format!("the flushed rows do not decode: {error}")))?;
+        let Self { position, rows, bodies } = Self::from_bytes(image).map_err(|error| {
+            StoreFailure::new(format!("the flushed rows do not decode: {error}"))
+        })?;
         let mut store = MemoryStore::default();
         store.replace(rows.into_iter().collect(), bodies.into_iter().collect());
         Ok(StoreAtPosition { store, position })
@@ -56,9 +57,10 @@ impl RowsImage {
 impl MemoryRows {
     /// The rows that were last flushed to `file`.
     pub(crate) fn open(file: RowsFile) -> Result<Self, StoreFailure> {
-        let image = file.read();
-        let inner = image
-            .map_or_else(|| Ok(StoreAtPosition::default()), |image| RowsImage::load(&image))?;
+        let inner = match file.read() {
+            Some(image) => RowsImage::load(&image)?,
+            None => StoreAtPosition::default(),
+        };
         Ok(Self { inner: RwLock::new(inner), file: Some(file), ..Self::default() })
     }
 
@@ -76,7 +78,7 @@ impl MemoryRows {
     /// `None`, it is written at once.
     fn flush(&self, image: Bytes, after: Option<u64>) -> Result<(), StoreFailure> {
         let Some(file) = &self.file else { return Ok(()) };
-        file.write(image, after).map_err(|error| StoreFailure(error.to_string()))
+        file.write(image, after).map_err(|error| StoreFailure::new(error.to_string()))
     }
 }
 
@@ -136,15 +138,20 @@ impl RowEngine for MemoryRows {
 
     fn checkpoint(&self) -> Result<(Position, SnapshotData), StoreFailure> {
         if let Some(damage) = self.damage() {
-            return Err(StoreFailure(damage));
+            return Err(StoreFailure::new(damage));
         }
 
         let inner = self.inner.read();
         let StoreAtPosition { store, position } = &*inner;
         let rows = store.rows().map(|(key, value)| (key.clone(), value.clone()));
         let bodies = store.bodies().map(|(body, bytes)| (body, bytes.clone()));
-        let (rows, bodies) = (rows.collect(), bodies.collect());
-        let image = RowsImage { position: position.clone(), rows, bodies }.to_bytes();
+        let image = RowsImage {
+            position: position.clone(),
+            rows: rows.collect(),
+            bodies: bodies.collect(),
+        }
+        .to_bytes();
+
         self.flush(image.clone(), position.applied.map(|id| id.index))?;
         let files = BTreeMap::from([(IMAGE_FILE.to_owned(), image)]);
         Ok((position.clone(), SnapshotData::of_memory(files)))
@@ -153,8 +160,9 @@ impl RowEngine for MemoryRows {
     fn install(&self, data: &SnapshotData) -> Result<(), StoreFailure> {
         let image = data
             .read(IMAGE_FILE, 0, usize::MAX)
-            .map_err(|error| StoreFailure(error.to_string()))?;
+            .map_err(|error| StoreFailure::new(error.to_string()))?;
         let installed = RowsImage::load(&image)?;
+
         let mut inner = self.inner.write();
         self.flush(image, None)?;
         *inner = installed;
@@ -171,7 +179,7 @@ impl RowEngine for MemoryRows {
 
     fn receive(&self) -> Result<SnapshotWriter, StoreFailure> {
         if self.refuses_snapshots.load(Ordering::Relaxed) {
-            return Err(StoreFailure("the simulated disk takes no snapshot".to_owned()));
+            return Err(StoreFailure::new("the simulated disk takes no snapshot".to_owned()));
         }
         Ok(SnapshotWriter::in_memory())
     }

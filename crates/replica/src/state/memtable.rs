@@ -29,7 +29,7 @@ use super::bodies::BodyIndexEntry;
 use super::engine::Position;
 use super::gaps::{self, Gaps};
 use super::live_bytes::{LiveBytes, LivePart};
-use super::packed_rows::StoredRow;
+use super::packed_rows::{StoredChange, StoredRow};
 use crate::limits::MIN_MEMTABLE_BYTES;
 
 /// Memory for each row besides its key and value: the map's node, and two allocations.
@@ -64,7 +64,10 @@ pub(super) enum BodyState {
 
 impl BodyState {
     fn bytes(&self) -> usize {
-        ROW_OVERHEAD_BYTES + if let Self::Stored(bytes) = self { bytes.len() } else { 0 }
+        match self {
+            Self::Stored(bytes) => ROW_OVERHEAD_BYTES + bytes.len(),
+            Self::InLog(_) | Self::Link(_) | Self::Dropped => ROW_OVERHEAD_BYTES,
+        }
     }
 
     fn log_bytes(&self) -> u64 {
@@ -77,6 +80,14 @@ struct BodyEntry {
     /// As [`RowEntry::has_older`]. A body that is added has no older version, unless it was dropped
     /// earlier in this memtable. That happens when a dead letter is moved back to its queue.
     has_older: bool,
+}
+
+/// A body that a memtable has changed.
+pub(super) struct ChangedBody<'a> {
+    pub body: BodyRef,
+    pub state: &'a BodyState,
+    /// Whether an older version may exist. That is always true for a dropped body.
+    pub has_older: bool,
 }
 
 /// The changes of consecutive commits.
@@ -98,16 +109,22 @@ pub(super) struct Memtable {
 }
 
 impl Memtable {
-    /// Changed rows in key order: key, value (`None`: deleted), and whether an older version may
-    /// exist.
-    pub(super) fn rows(&self) -> impl Iterator<Item = (&Key, Option<&Bytes>, bool)> {
-        self.rows.iter().map(|(key, row)| (key.key(), row.value.as_ref(), row.has_older))
+    /// The changed rows, in key order.
+    pub(super) fn rows(&self) -> impl Iterator<Item = StoredChange<&Key, &Bytes>> {
+        self.rows.iter().map(|(key, row)| StoredChange {
+            key: key.key(),
+            value: row.value.as_ref(),
+            has_older: row.has_older,
+        })
     }
 
-    /// Changed bodies in order, and whether an older version may exist. That is always true for a
-    /// dropped body.
-    pub(super) fn bodies(&self) -> impl Iterator<Item = (BodyRef, &BodyState, bool)> {
-        self.bodies.iter().map(|(body, entry)| (*body, &entry.state, entry.has_older))
+    /// The changed bodies, in order.
+    pub(super) fn bodies(&self) -> impl Iterator<Item = ChangedBody<'_>> {
+        self.bodies.iter().map(|(body, entry)| ChangedBody {
+            body: *body,
+            state: &entry.state,
+            has_older: entry.has_older,
+        })
     }
 
     /// An upper bound for the size of a write batch with all changes.
@@ -140,7 +157,11 @@ impl Memtable {
                 None
             }
         };
-        if new_hash.is_some_and(|hash| !self.filter.insert(hash)) {
+
+        // A full filter is replaced by a larger one.
+        if let Some(hash) = new_hash
+            && !self.filter.insert(hash)
+        {
             let hashes = self.rows.keys().map(|key| key_hash(key.key()));
             self.filter = BloomFilter::from_hashes(self.rows.len(), hashes);
         }
@@ -176,7 +197,7 @@ impl Memtable {
         }
     }
 
-    /// The last link takes the content out of this memtable. An older one that has it keeps its own.
+    /// Removes a link. The last one removes the content from this memtable, but not from an older one.
     fn remove_link(&mut self, content: BodyRef) {
         let links = self.links.get_mut(&content).expect("each link is counted");
         *links -= 1;
@@ -240,7 +261,7 @@ impl<N: Iterator<Item = MemtableRow>, O: Iterator<Item = MemtableRow>> Iterator
 /// the first error of `stored`.
 pub(super) fn visit_merged(
     newer: impl Iterator<Item = MemtableRow>,
-    stored: impl Iterator<Item = Result<(Box<[u8]>, Box<[u8]>), StoreFailure>>,
+    stored: impl Iterator<Item = Result<StoredRow, StoreFailure>>,
     is_descending: bool,
     visit: RowVisitor<'_>,
 ) -> Result<(), StoreFailure> {
@@ -253,15 +274,25 @@ pub(super) fn visit_merged(
             None
         }
     });
+
     let rows = MergedRows { newer: newer.peekable(), older: stored.peekable(), is_descending };
     for (key, value) in rows {
         // After an error the scan must stop. It would otherwise continue with only the rows of the
         // memtables, and silently miss those of RocksDB.
-        if failure.get().is_some() || value.is_some_and(|value| !visit(&key, &value)) {
+        if failure.get().is_some() {
+            break;
+        }
+        if let Some(value) = value
+            && !visit(&key, &value)
+        {
             break;
         }
     }
-    failure.into_inner().map_or(Ok(()), Err)
+
+    match failure.into_inner() {
+        Some(failure) => Err(failure),
+        None => Ok(()),
+    }
 }
 
 /// The memory of all memtables of a process.
@@ -299,8 +330,11 @@ impl Tables {
     }
 
     fn body(&self, body: BodyRef) -> Option<BodyState> {
-        let frozen = || self.frozen.as_ref()?.bodies.get(&body);
-        self.active.bodies.get(&body).or_else(frozen).map(|entry| entry.state.clone())
+        let entry = match self.active.bodies.get(&body) {
+            Some(entry) => entry,
+            None => self.frozen.as_ref()?.bodies.get(&body)?,
+        };
+        Some(entry.state.clone())
     }
 
     /// The newest version of a row. `to_sort_key` is called only if a memtable may have the row.
@@ -308,6 +342,7 @@ impl Tables {
         let hash = key_hash(key);
         let tables = [Some(&self.active), self.frozen.as_deref()].into_iter().flatten();
         let mut tables = tables.filter(|table| table.filter.may_contain(hash)).peekable();
+
         tables.peek()?;
         let key = to_sort_key();
         tables.find_map(|table| table.rows.get(&key)).map(|row| row.value.clone())
@@ -353,6 +388,7 @@ impl LockedMemtables<'_> {
                 self.scanned_rows.fetch_add(1, Ordering::Relaxed);
             })
         };
+
         gaps::scan(gaps, range, newer, stored, visit)
     }
 }
@@ -372,13 +408,16 @@ impl Memtables {
         let mut tables = self.tables.write();
         let Tables { active, gaps, .. } = &mut *tables;
         let bytes_before = active.bytes;
-        rows.for_each(|change| {
+
+        for change in rows {
             if change.value.is_some() {
                 gaps.get_mut().split(&change.key);
             }
             active.change(change);
-        });
-        bodies.for_each(|(body, state)| active.change_body(body, state));
+        }
+        for (body, state) in bodies {
+            active.change_body(body, state);
+        }
         active.position = Some(position);
         tables.publish_live_bytes();
 
@@ -422,8 +461,10 @@ impl Memtables {
     /// The position of the last commit. `None` means that the caller must look in RocksDB.
     pub(super) fn position(&self) -> Option<Position> {
         let tables = self.tables.read_recursive();
-        let frozen = || tables.frozen.as_ref()?.position.clone();
-        tables.active.position.clone().or_else(frozen)
+        match &tables.active.position {
+            Some(position) => Some(position.clone()),
+            None => tables.frozen.as_ref()?.position.clone(),
+        }
     }
 
     /// Locks the memtables for a scan. The scan must get the database after this call.
@@ -445,6 +486,7 @@ impl Memtables {
         let mut tables = self.tables.write();
         assert!(tables.frozen.is_none(), "memtables are flushed one after the other");
         tables.active.position.as_ref()?;
+
         // The next memtable usually gets about as many rows.
         let filter = BloomFilter::with_capacity(tables.active.rows.len());
         let next = Memtable { filter, ..Memtable::default() };

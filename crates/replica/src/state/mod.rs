@@ -69,4 +69,4 @@ pub(crate) use snapshot::{
 pub(crate) use staging::StagedSnapshot;
 pub(crate) use stream_check::StreamCheck;
 pub(crate) use tables::RocksBudget;
-pub use tables::RowStoreMemory;
+pub use tables::{InvalidRowStoreMemory, RowStoreMemory};

@@ -207,7 +207,7 @@ fn unreadable_row_ends_a_scan() {
     memtables.commit(newest, std::iter::empty(), Position::default());
     let first = || (Box::from(&key(1)[..]), Box::default());
     let stored = |_: ScanRange<'_>| {
-        [Ok(first()), Err(StoreFailure("a block is damaged".to_owned()))].into_iter()
+        [Ok(first()), Err(StoreFailure::new("a block is damaged".to_owned()))].into_iter()
     };
     let mut keys_read = Vec::new();
     let (from, to) = (key(0), key(9));

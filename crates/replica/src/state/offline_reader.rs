@@ -20,11 +20,12 @@ use crate::limits::MAX_TABLE_FILES_OPEN;
 /// has no row store.
 pub(super) fn read_position_offline(dir: &Path) -> io::Result<Option<Position>> {
     let Some(current) = read_file(&dir.join(CURRENT))? else {
-        return match dir.exists() && has_tables(dir)? {
-            true => Err(damaged_file(&dir.join(CURRENT), "it is missing")),
-            false => Ok(None),
-        };
+        if dir.exists() && has_tables(dir)? {
+            return Err(damaged_file(&dir.join(CURRENT), "it is missing"));
+        }
+        return Ok(None);
     };
+
     let db = open_read_only(&dir.join(current), &[POSITION]).map_err(io::Error::other)?;
     read_position_of(&db).map(Some).map_err(io::Error::other)
 }
@@ -32,8 +33,9 @@ pub(super) fn read_position_offline(dir: &Path) -> io::Result<Option<Position>> 
 /// The topology in the checkpoint in `dir`.
 pub(crate) fn read_checkpoint_topology(dir: &Path) -> io::Result<Topology> {
     let db = open_read_only(dir, &[ROWS, PACKED_ROWS]).map_err(io::Error::other)?;
-    let (rows, wanted) =
-        (PackedRows::of_rows(&db, None).map_err(io::Error::other)?, Topology::key());
+    let rows = PackedRows::of_rows(&db, None).map_err(io::Error::other)?;
+    let wanted = Topology::key();
+
     for row in rows.scan_all() {
         let (key, value) = row.map_err(io::Error::other)?;
         match key[..].cmp(&wanted) {

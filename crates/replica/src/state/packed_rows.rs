@@ -115,7 +115,7 @@ impl<'db, const SLOTS: usize> PackedRows<'db, SLOTS> {
     /// The column family for values that are too large to be packed. Returns `None` if values of
     /// any size are packed.
     fn large_values(&self) -> Option<&'db ColumnFamily> {
-        self.unpacked.filter(|_| self.max_packed_value_bytes < usize::MAX)
+        if self.max_packed_value_bytes == usize::MAX { None } else { self.unpacked }
     }
 
     /// The value under a key.
@@ -195,15 +195,19 @@ impl<'db, const SLOTS: usize> PackedRows<'db, SLOTS> {
     ) -> Result<(), StoreFailure> {
         // Most records are written once with new rows only, and need not be read.
         let is_new = changes.iter().all(|row| row.as_ref().is_some_and(|change| !change.has_older));
-        let old_record = match is_new {
-            true => None,
-            false => self.db.get_pinned_cf(self.packed, record_key).map_err(failed)?,
+        let old_record = if is_new {
+            None
+        } else {
+            self.db.get_pinned_cf(self.packed, record_key).map_err(failed)?
         };
+
         let mut values = Self::slots_of(old_record.as_deref().unwrap_or_default())?;
         for (value, change) in values.iter_mut().zip(changes) {
             let Some(StoredChange { key, value: new_value, has_older }) = change else { continue };
             let was_packed = value.is_some();
             *value = new_value.as_ref().map(AsRef::as_ref);
+
+            // A value that has grown or shrunk moves between the two column families.
             let Some(large_values) = self.large_values() else { continue };
             if let Some(large) = value.take_if(|bytes| bytes.len() > self.max_packed_value_bytes) {
                 batch.put_cf(large_values, key, large);
@@ -211,6 +215,7 @@ impl<'db, const SLOTS: usize> PackedRows<'db, SLOTS> {
                 batch.delete_cf(large_values, key);
             }
         }
+
         let base_byte = record_key.last().copied().unwrap_or_default();
         let bytes = values.iter().flatten().map(|value| VALUE_HEADER_BYTES + value.len()).sum();
         let mut record = Writer::with_capacity(bytes);
@@ -220,6 +225,7 @@ impl<'db, const SLOTS: usize> PackedRows<'db, SLOTS> {
                 record.bytes(value);
             }
         }
+
         match record.as_slice() {
             [] if old_record.is_some() => batch.delete_cf(self.packed, record_key),
             [] => {}
@@ -230,7 +236,8 @@ impl<'db, const SLOTS: usize> PackedRows<'db, SLOTS> {
 
     /// All rows in ascending order. The scan does not fill the block cache.
     pub(super) fn scan_all(self) -> impl Iterator<Item = Result<StoredRow, StoreFailure>> {
-        let (is_descending, is_one_time) = (false, true);
+        let is_descending = false;
+        let is_one_time = true;
         self.scan(None, is_descending, is_one_time)
     }
 
@@ -243,48 +250,50 @@ impl<'db, const SLOTS: usize> PackedRows<'db, SLOTS> {
         is_descending: bool,
         is_one_time: bool,
     ) -> impl Iterator<Item = Result<StoredRow, StoreFailure>> + use<'db, SLOTS> {
-        let options = |lower_bound: &dyn Fn(&[u8]) -> Vec<u8>| {
-            let mut options = self.read_options();
-            options.fill_cache(!is_one_time);
-            range.into_iter().for_each(crate::memory_only::record_scan);
-            if let Some((from, to)) = range {
-                options.set_iterate_lower_bound(lower_bound(from));
-                options.set_iterate_upper_bound(to);
-            }
-            options
-        };
-        let read = |family, options| {
+        let unpacked = self.unpacked.map(|family| {
+            let options = self.scan_options(range, is_one_time, <[u8]>::to_vec);
             read_lazily(self.db.raw_iterator_cf_opt(family, options), is_descending)
-        };
-        let unpacked = self.unpacked.map(|unpacked| read(unpacked, options(&<[u8]>::to_vec)));
-        let mut unpacked = unpacked.into_iter().flatten().peekable();
-        let first_record = |from: &[u8]| {
-            from.get(..self.key_bytes).map_or_else(|| from.to_vec(), Self::record_key_of)
-        };
-        let packed = read(self.packed, options(&first_record));
-        let packed = packed.flat_map(move |record| unpack(record, is_descending));
+        });
+        let unpacked = unpacked.into_iter().flatten();
+
+        let options = self.scan_options(range, is_one_time, |from| self.first_record_key(from));
+        let records = read_lazily(self.db.raw_iterator_cf_opt(self.packed, options), is_descending);
+        let packed = records.flat_map(move |record| unpack(record, is_descending));
+
+        // The first and the last record may have rows outside the range.
         let range = range.map(|(from, to)| from.to_vec()..to.to_vec());
-        let is_in_range = move |key: &[u8]| {
-            range.as_ref().is_none_or(|range| *range.start <= *key && *key < *range.end)
-        };
-        let mut packed = packed
-            .filter(move |row| row.as_ref().map_or(true, |(key, _)| is_in_range(key)))
-            .peekable();
-        std::iter::from_fn(move || {
-            let is_unpacked_next = match (unpacked.peek(), packed.peek()) {
-                // The row is in both column families, because a flush is moving it. Either version
-                // will do: the caller uses the value in the frozen memtable instead.
-                (Some(Ok((key, _))), Some(Ok((other, _)))) if key == other => {
-                    unpacked.next();
-                    false
-                }
-                (Some(Ok((key, _))), Some(Ok((other, _)))) => (key < other) != is_descending,
-                // An error is returned first, because rows may be missing from there on.
-                (Some(Ok(_)), Some(Err(_))) | (None, _) => false,
-                (Some(_), _) => true,
-            };
-            if is_unpacked_next { unpacked.next() } else { packed.next() }
-        })
+        let packed = packed.filter(move |row| match (row, &range) {
+            (Ok((key, _)), Some(range)) => *range.start <= **key && **key < *range.end,
+            _ => true,
+        });
+
+        merge_families(unpacked, packed, is_descending)
+    }
+
+    /// The options for a scan of `range`. `lower_bound` turns its start into a key of the column family.
+    fn scan_options(
+        &self,
+        range: Option<(&[u8], &[u8])>,
+        is_one_time: bool,
+        lower_bound: impl FnOnce(&[u8]) -> Vec<u8>,
+    ) -> ReadOptions {
+        let mut options = self.read_options();
+        options.fill_cache(!is_one_time);
+
+        if let Some((from, to)) = range {
+            crate::memory_only::record_scan(from, to);
+            options.set_iterate_lower_bound(lower_bound(from));
+            options.set_iterate_upper_bound(to);
+        }
+        options
+    }
+
+    /// A lower bound for the keys of the records that have rows from `from` on.
+    fn first_record_key(&self, from: &[u8]) -> Vec<u8> {
+        match from.get(..self.key_bytes) {
+            Some(key) => Self::record_key_of(key),
+            None => from.to_vec(),
+        }
     }
 
     /// The position of a row in its record.
@@ -297,7 +306,7 @@ impl<'db, const SLOTS: usize> PackedRows<'db, SLOTS> {
         last_byte & (u8::MAX << SLOTS.ilog2())
     }
 
-    /// The key of the record that holds the row with `key`.
+    /// The key of the record that contains the row with `key`.
     fn record_key_of(key: &[u8]) -> Vec<u8> {
         let mut record_key = key.to_vec();
         if let Some(last) = record_key.last_mut() {
@@ -320,6 +329,32 @@ impl<'db, const SLOTS: usize> PackedRows<'db, SLOTS> {
     }
 }
 
+/// Merges the sorted rows of the two column families.
+fn merge_families(
+    unpacked: impl Iterator<Item = Result<StoredRow, StoreFailure>>,
+    packed: impl Iterator<Item = Result<StoredRow, StoreFailure>>,
+    is_descending: bool,
+) -> impl Iterator<Item = Result<StoredRow, StoreFailure>> {
+    let mut unpacked = unpacked.peekable();
+    let mut packed = packed.peekable();
+
+    std::iter::from_fn(move || {
+        let is_unpacked_next = match (unpacked.peek(), packed.peek()) {
+            // The row is in both column families, because a flush is moving it. Either version
+            // will do: the caller uses the value in the frozen memtable instead.
+            (Some(Ok((key, _))), Some(Ok((other, _)))) if key == other => {
+                unpacked.next();
+                false
+            }
+            (Some(Ok((key, _))), Some(Ok((other, _)))) => (key < other) != is_descending,
+            // An error is returned first, because rows may be missing from there on.
+            (Some(Ok(_)), Some(Err(_))) | (None, _) => false,
+            (Some(_), _) => true,
+        };
+        if is_unpacked_next { unpacked.next() } else { packed.next() }
+    })
+}
+
 /// The records of an iterator. It moves only when a record is asked for. The iterator of the
 /// bindings is one record ahead, and so passes the tombstones after the last record that is used.
 fn read_lazily(
@@ -335,6 +370,7 @@ fn read_lazily(
             (true, false) => records.next(),
             (true, true) => records.prev(),
         }
+
         match records.item() {
             Some((key, value)) => Some(Ok((key.into(), value.into()))),
             None => records.status().err().map(|error| Err(failed(error))),
@@ -348,21 +384,21 @@ fn visit_record<'a>(
     mut visit: impl FnMut(u8, &'a [u8]),
 ) -> Result<(), StoreFailure> {
     while !record.is_empty() {
-        let (last_byte, value, rest) = split_value(record)
-            .ok_or_else(|| StoreFailure("a record of packed rows is too short".to_owned()))?;
+        let (last_byte, value) = take_row(&mut record)
+            .ok_or_else(|| StoreFailure::new("a record of packed rows is too short".to_owned()))?;
         visit(last_byte, value);
-        record = rest;
     }
     Ok(())
 }
 
-/// Splits off the first row of a record. Returns the last byte of its key, its value, and the rest
-/// of the record.
-fn split_value(record: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+/// Splits the first row off a record. Returns the last byte of its key, and its value.
+fn take_row<'a>(record: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     let ([last_byte, length @ ..], rest) = record.split_first_chunk::<VALUE_HEADER_BYTES>()?;
-    let (value, rest) =
-        rest.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)?;
-    Some((*last_byte, value, rest))
+    let length = usize::try_from(u32::from_be_bytes(*length)).ok()?;
+    let (value, rest) = rest.split_at_checked(length)?;
+
+    *record = rest;
+    Some((*last_byte, value))
 }
 
 /// The rows of a record with their whole keys.
@@ -370,18 +406,23 @@ fn unpack(
     record: Result<StoredRow, StoreFailure>,
     is_descending: bool,
 ) -> Vec<Result<StoredRow, StoreFailure>> {
-    let decode = |(record_key, record): StoredRow| {
-        let mut rows = Vec::with_capacity(ROWS_PER_RECORD);
-        visit_record(&record, |last_byte, value| {
-            let mut key = record_key.clone();
-            if let Some(last) = key.last_mut() {
-                *last = last_byte;
-            }
-            rows.push(Ok((key, Box::from(value))));
-        })?;
-        Ok(rows)
+    let (record_key, record) = match record {
+        Ok(record) => record,
+        Err(failure) => return vec![Err(failure)],
     };
-    let mut rows = record.and_then(decode).unwrap_or_else(|failure| vec![Err(failure)]);
+
+    let mut rows = Vec::with_capacity(ROWS_PER_RECORD);
+    let visited = visit_record(&record, |last_byte, value| {
+        let mut key = record_key.clone();
+        if let Some(last) = key.last_mut() {
+            *last = last_byte;
+        }
+        rows.push(Ok((key, Box::from(value))));
+    });
+    if let Err(failure) = visited {
+        return vec![Err(failure)];
+    }
+
     if is_descending {
         rows.reverse();
     }

@@ -45,7 +45,9 @@ impl PositionFile {
 }
 
 fn read(path: &Path) -> Option<Position> {
-    read_position(const_hex::decode(read_file(path).ok()??).ok()?).ok()
+    let text = read_file(path).ok()??;
+    let bytes = const_hex::decode(text).ok()?;
+    read_position(bytes).ok()
 }
 
 fn write(path: &Path, position: &Position) -> Result<(), StoreFailure> {

@@ -11,28 +11,40 @@ use tercet_machine::{BodyRef, StoreFailure};
 use super::bodies::BodyIndexEntry;
 use crate::limits::MAX_QUARANTINED_BODIES;
 
-/// The damaged bodies of one replica, each with its entry in the body index and its error.
+/// The damaged bodies of one replica.
 #[derive(Default)]
-pub(super) struct Quarantine(Mutex<BTreeMap<BodyRef, (BodyIndexEntry, String)>>);
+pub(super) struct Quarantine(Mutex<BTreeMap<BodyRef, DamagedBody>>);
+
+struct DamagedBody {
+    /// Its entry in the body index, which has the checksum of the original bytes.
+    entry: BodyIndexEntry,
+    /// The error of the read that has found the damage.
+    reason: String,
+}
 
 impl Quarantine {
     pub(super) fn add(&self, body: BodyRef, entry: BodyIndexEntry, failure: &StoreFailure) {
         let mut bodies = self.0.lock();
         // Stores at most one body more than the limit, which is enough to detect an overflow.
         if bodies.len() <= MAX_QUARANTINED_BODIES {
-            bodies.entry(body).or_insert_with(|| (entry, failure.0.clone()));
+            bodies
+                .entry(body)
+                .or_insert_with(|| DamagedBody { entry, reason: failure.message.clone() });
         }
     }
 
     pub(super) fn list(&self) -> Vec<(BodyRef, String)> {
-        self.0.lock().iter().map(|(body, (_, reason))| (*body, reason.clone())).collect()
+        self.0.lock().iter().map(|(body, damaged)| (*body, damaged.reason.clone())).collect()
     }
 
     /// An error if there is too much damage to repair single bodies.
     pub(super) fn overflow(&self) -> Option<String> {
         let bodies = self.0.lock();
-        let (_, reason) =
-            bodies.values().next().filter(|_| bodies.len() > MAX_QUARANTINED_BODIES)?;
+        if bodies.len() <= MAX_QUARANTINED_BODIES {
+            return None;
+        }
+
+        let reason = &bodies.values().next()?.reason;
         Some(format!(
             "more than {MAX_QUARANTINED_BODIES} bodies are damaged, for example: {reason}"
         ))
@@ -41,7 +53,7 @@ impl Quarantine {
     /// Whether `bytes` are the original bytes of a damaged body. Returns `None` if the body is not
     /// in quarantine.
     pub(super) fn matches(&self, body: BodyRef, bytes: &[u8]) -> Option<bool> {
-        self.0.lock().get(&body).map(|(entry, _)| entry.matches(bytes))
+        self.0.lock().get(&body).map(|damaged| damaged.entry.matches(bytes))
     }
 
     /// Removes a body that is repaired or deleted.

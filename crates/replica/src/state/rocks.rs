@@ -35,7 +35,7 @@ use tercet_machine::{
 use super::bodies::{BodyIndexEntry, EntrySlices};
 use super::body_relocation::{relocate, store_bodies};
 use super::compaction::{BLOB_BYTES, body_property, compact_dead};
-use super::damage::{Damage, corruption, is_corruption, shows_damage};
+use super::damage::{Damage, corruption, is_corruption, is_file_missing, shows_damage};
 use super::engine::{Footprint, Position, RowEngine, RowScrub, read_position};
 use super::flush::{Flusher, RowStore, WriteState};
 use super::memtable::{BodyState, Memtables};
@@ -61,6 +61,14 @@ const STAND_IN: &str = "empty";
 /// What [`CURRENT`] says after [`RowEngine::discard`].
 const DISCARDED: &str = "discarded";
 const DISCARDED_REASON: &str = "they were deleted to make room for that copy";
+
+/// A checkpoint whose manifest is verified.
+struct VerifiedCheckpoint {
+    /// The folder of the database that it was made of.
+    db_dir: PathBuf,
+    position: Position,
+    data: SnapshotData,
+}
 
 /// The rows of one shard.
 pub(crate) struct RocksRows {
@@ -110,6 +118,7 @@ impl RocksRows {
         let empty = open_db(&dir.join(format!("{STAND_IN}-0")), &budget, dense)
             .map_err(io::Error::other)?;
         let rows = Self::new(dir, empty, budget, log, dense)?;
+
         rows.commit(None, &[], &position).map_err(io::Error::other)?;
         rows.store.damage.report_read(&failed(error));
         rows.is_discarded.store(is_discarded, Ordering::SeqCst);
@@ -218,24 +227,32 @@ impl RocksRows {
     }
 
     fn check_intact(&self) -> Result<(), StoreFailure> {
-        self.store.damage.get().map_or(Ok(()), |damage| Err(StoreFailure(damage)))
+        match self.store.damage.get() {
+            Some(damage) => Err(failed(damage)),
+            None => Ok(()),
+        }
     }
 
     fn swap_db(&self, db: DB) {
-        let swap = || std::mem::replace(&mut *self.store.db.write(), Arc::new(db));
-        drop(self.store.memtables.forget_gaps(swap));
+        let old_db = self
+            .store
+            .memtables
+            .forget_gaps(|| std::mem::replace(&mut *self.store.db.write(), Arc::new(db)));
+        drop(old_db);
         self.store.write_lock.lock().live_bytes.set(0);
     }
 
-    /// A checkpoint with all commits, and the folder of its database.
+    /// Makes a checkpoint with all commits.
     ///
     /// An open database never reads its manifest again, so damage that only a checkpoint shows is latent.
-    fn verified_checkpoint(&self) -> Result<(PathBuf, Position, SnapshotData), StoreFailure> {
+    fn verified_checkpoint(&self) -> Result<VerifiedCheckpoint, StoreFailure> {
         self.check_intact()?;
         self.flusher.flush()?;
 
         let checkpoint = self.store.read(|db| match self.checkpoint_of(db) {
-            Ok((position, data)) => Ok((db.path().to_owned(), position, data)),
+            Ok((position, data)) => {
+                Ok(VerifiedCheckpoint { db_dir: db.path().to_owned(), position, data })
+            }
             Err(failure) => {
                 if is_corruption(&failure) {
                     self.store.report_damage_in(db.path(), None, &failure);
@@ -253,10 +270,10 @@ impl RocksRows {
     fn checkpoint_of(&self, db: &DB) -> Result<(Position, SnapshotData), StoreFailure> {
         let path = self.new_path("checkpoint");
         let copied = Checkpoint::new(db).and_then(|checkpoint| checkpoint.create_checkpoint(&path));
-        copied.map_err(|error| match error.as_ref().contains("No such file") {
-            true => corruption(error),
-            false => failed(error),
-        })?;
+        if let Err(error) = copied {
+            return Err(if is_file_missing(&error) { corruption(error) } else { failed(error) });
+        }
+
         let data = SnapshotData::of_dir(path.clone()).map_err(failed)?;
         file_checksums::list(&path)?;
 
@@ -285,6 +302,7 @@ impl RocksRows {
             // An error means only that the disk is needed.
             return self.read_body(body, |_, _| {});
         }
+
         // A repair can remove the body from the quarantine at any time, so it is not looked up.
         let is_repairable = Cell::new(false);
         let result = self.store.read(|_| {
@@ -294,6 +312,7 @@ impl RocksRows {
                 quarantine(entry, failure);
             })
         });
+
         if let Err(failure) = &result
             && !is_repairable.get()
         {
@@ -313,6 +332,7 @@ impl RocksRows {
         if self.is_dense(key) {
             return PackedRows::of_rows(db, self.store.dense)?.get(key);
         }
+
         let row = db.get_cf_opt(family(db, ROWS)?, key, &super::tables::read_options());
         Ok(row.map_err(failed)?.map(Bytes::from))
     }
@@ -366,11 +386,14 @@ impl RowSource for RocksRows {
         let memtables = self.store.memtables.lock();
         let db = self.db();
         let rows = PackedRows::of_rows(&db, self.store.dense)?;
+
         let is_one_time = false;
-        let stored = |part: ScanRange<'_>| {
-            rows.scan(Some((part.from, part.to)), part.is_descending, is_one_time)
-        };
-        memtables.visit(range, stored, visit).inspect_err(|it| self.store.damage.report_read(it))
+        let visited = memtables.visit(
+            range,
+            |part| rows.scan(Some((part.from, part.to)), part.is_descending, is_one_time),
+            visit,
+        );
+        visited.inspect_err(|failure| self.store.damage.report_read(failure))
     }
 
     fn bodies(&self, bodies: &[BodyRef]) -> Result<Vec<Option<Bytes>>, StoreFailure> {
@@ -392,7 +415,11 @@ impl RowSource for RocksRows {
         if let Some(bytes) = self.unlinked_body(body)? {
             return Ok(Some(bytes));
         }
-        self.content_of(body)?.map_or(Ok(None), |content| self.unlinked_body(content))
+
+        match self.content_of(body)? {
+            Some(content) => self.unlinked_body(content),
+            None => Ok(None),
+        }
     }
 }
 
@@ -417,9 +444,12 @@ impl RowEngine for RocksRows {
 
     fn prefetch(&self, range: ScanRange<'_>, rows: usize) -> Result<(), StoreFailure> {
         self.store.read(|db| {
-            let (stored, is_one_time) = (PackedRows::of_rows(db, self.store.dense)?, false);
-            let stored =
-                stored.scan(Some((range.from, range.to)), range.is_descending, is_one_time);
+            let is_one_time = false;
+            let stored = PackedRows::of_rows(db, self.store.dense)?.scan(
+                Some((range.from, range.to)),
+                range.is_descending,
+                is_one_time,
+            );
             stored.take(rows).try_for_each(|row| row.map(drop))
         })
     }
@@ -429,7 +459,10 @@ impl RowEngine for RocksRows {
     }
 
     fn position(&self) -> Result<Position, StoreFailure> {
-        self.store.memtables.position().map_or_else(|| read_position_of(&self.db()), Ok)
+        match self.store.memtables.position() {
+            Some(position) => Ok(position),
+            None => read_position_of(&self.db()),
+        }
     }
 
     fn relocate_bodies(&self, upto: u64) -> Result<(), StoreFailure> {
@@ -460,13 +493,15 @@ impl RowEngine for RocksRows {
     }
 
     fn damage(&self) -> Option<String> {
-        self.store.damage.get().or_else(|| {
-            self.quarantine.overflow()?;
-            // While the database is replaced, all bodies can seem damaged. `quarantine` drops the
-            // entries of bodies that no longer exist.
-            self.quarantine();
-            self.quarantine.overflow()
-        })
+        if let Some(damage) = self.store.damage.get() {
+            return Some(damage);
+        }
+
+        // While the database is replaced, all bodies can seem damaged. So an overflow counts only if it
+        // remains after `quarantine` has dropped the entries of bodies that no longer exist.
+        self.quarantine.overflow()?;
+        self.quarantine();
+        self.quarantine.overflow()
     }
 
     fn latent_damage(&self) -> Option<String> {
@@ -475,29 +510,32 @@ impl RowEngine for RocksRows {
 
     fn escalate_latent_damage(&self) {
         if let Some(damage) = self.store.damage.latent() {
-            self.store.damage.report_read(&StoreFailure(damage));
+            self.store.damage.report_read(&failed(damage));
         }
     }
 
     fn quarantine(&self) -> Vec<(BodyRef, String)> {
         let listed = self.quarantine.list();
         // Bodies without an index entry were deleted or relocated meanwhile.
-        let is_damaged = |body: &BodyRef| !matches!(self.index_entry(*body), Ok(None));
-        let (damaged, obsolete): (Vec<_>, Vec<_>) =
-            listed.into_iter().partition(|(body, _)| is_damaged(body));
-        obsolete.iter().for_each(|(body, _)| self.quarantine.remove(*body));
+        let (obsolete, damaged): (Vec<_>, Vec<_>) =
+            listed.into_iter().partition(|(body, _)| matches!(self.index_entry(*body), Ok(None)));
+
+        for (body, _) in obsolete {
+            self.quarantine.remove(body);
+        }
         damaged
     }
 
     fn repair(&self, body: BodyRef, bytes: &Bytes) -> Result<bool, StoreFailure> {
-        if let Some(is_original) = self.quarantine.matches(body, bytes) {
-            if !is_original {
-                return Ok(false);
-            }
-            // The index entry may be in a memtable.
-            self.with_flushed(|db| store_bodies(db, vec![(body, bytes.clone())], &self.store))?;
-            self.quarantine.remove(body);
+        // A body that is not in quarantine was repaired or deleted meanwhile.
+        let Some(is_original) = self.quarantine.matches(body, bytes) else { return Ok(true) };
+        if !is_original {
+            return Ok(false);
         }
+
+        // The index entry may be in a memtable.
+        self.with_flushed(|db| store_bodies(db, vec![(body, bytes.clone())], &self.store))?;
+        self.quarantine.remove(body);
         Ok(true)
     }
 
@@ -506,9 +544,10 @@ impl RowEngine for RocksRows {
     }
 
     fn scrub(&self) -> Result<RowScrub, StoreFailure> {
-        // Only the manifest of a checkpoint is at rest. The checkpoint would pin its files, so it is not kept.
-        let (db_dir, _, copy) = self.verified_checkpoint()?;
-        let files = copy.stored_files()?;
+        // The live manifest keeps changing, so that of a checkpoint is read. The checkpoint would pin its
+        // files, so it is not kept.
+        let VerifiedCheckpoint { db_dir, data, .. } = self.verified_checkpoint()?;
+        let files = data.stored_files()?;
 
         let store = Arc::downgrade(&self.store);
         let steps = files.into_iter();
@@ -518,22 +557,24 @@ impl RowEngine for RocksRows {
     }
 
     fn checkpoint(&self) -> Result<(Position, SnapshotData), StoreFailure> {
-        let (_, position, data) = self.verified_checkpoint()?;
+        let VerifiedCheckpoint { position, data, .. } = self.verified_checkpoint()?;
         self.position_file.advance(&position)?;
         Ok((position, data))
     }
 
     fn install(&self, data: &SnapshotData) -> Result<(), StoreFailure> {
         self.flusher.drop_unflushed()?;
+
         let source = data
             .dir()
-            .ok_or_else(|| StoreFailure("the snapshot is not in a directory".to_owned()))?;
+            .ok_or_else(|| StoreFailure::new("the snapshot is not in a directory".to_owned()))?;
         let path = self.new_path(ROWS_FOLDER);
         fs::rename(source, &path).map_err(failed)?;
         let db = open_db(&path, &self.budget, self.store.dense).map_err(failed)?;
         if !is_empty(&db, BODY_INDEX)? {
-            return Err(StoreFailure("the snapshot has bodies in another log".to_owned()));
+            return Err(StoreFailure::new("the snapshot has bodies in another log".to_owned()));
         }
+
         self.replace_db(&path, db)
     }
 
@@ -573,11 +614,9 @@ impl RowEngine for RocksRows {
             if name.starts_with(ROWS_FOLDER)
                 && let Ok(files) = fs::read_dir(self.dir.join(name))
             {
-                file_bytes += files
-                    .flatten()
-                    .flat_map(|file| file.metadata())
-                    .map(|it| it.len())
-                    .sum::<u64>();
+                for file in files.flatten() {
+                    file_bytes += file.metadata().map_or(0, |metadata| metadata.len());
+                }
             }
         }
 
@@ -604,8 +643,8 @@ impl RowEngine for RocksRows {
     }
 }
 
-/// The new state of a body, and before it that of its content, which may have gone with an earlier link.
-/// `contents` are those that the commit has located already.
+/// The new state of a body. If it is a link, the state of its content comes first, because the removal of an
+/// earlier link may have dropped that. `contents` are those that the commit has located already.
 fn body_states(
     entries: &EntrySlices,
     body: BodyRef,
@@ -613,13 +652,10 @@ fn body_states(
     contents: &mut BTreeMap<BodyRef, BodyState>,
 ) -> [Option<(BodyRef, BodyState)>; 2] {
     match change {
-        BodyChange::Share(content, bytes) if bytes.len() > MAX_SMALL_BODY_BYTES => [
-            Some((
-                content,
-                contents.entry(content).or_insert_with(|| place_of(entries, bytes)).clone(),
-            )),
-            Some((body, BodyState::Link(content))),
-        ],
+        BodyChange::Share(content, bytes) if bytes.len() > MAX_SMALL_BODY_BYTES => {
+            let content_state = contents.entry(content).or_insert_with(|| place_of(entries, bytes));
+            [Some((content, content_state.clone())), Some((body, BodyState::Link(content)))]
+        }
         BodyChange::Keep(bytes) | BodyChange::Share(_, bytes) => {
             [None, Some((body, place_of(entries, bytes)))]
         }
@@ -652,7 +688,9 @@ fn open_current(
     // RocksDB deletes the tables that its manifest does not list, and takes a truncated manifest
     // for an older one. So the rows are checked before they are opened for writing.
     let applied = read_position_offline(dir)?.and_then(|position| position.applied);
-    if let Some(purged) = log.state().purged.filter(|purged| Some(*purged) > applied) {
+    if let Some(purged) = log.state().purged
+        && Some(purged) > applied
+    {
         let reason = format!("its rows lack entry {}, which the log has purged", purged.index);
         return Err(damaged_file(dir, reason));
     }
@@ -697,6 +735,8 @@ fn is_empty(db: &DB, name: &str) -> Result<bool, StoreFailure> {
 
 /// The position of the last flushed commit.
 pub(super) fn read_position_of(db: &DB) -> Result<Position, StoreFailure> {
-    let value = db.get_cf(family(db, POSITION)?, POSITION).map_err(failed)?;
-    value.map_or_else(|| Ok(Position::default()), read_position)
+    match db.get_cf(family(db, POSITION)?, POSITION).map_err(failed)? {
+        Some(value) => read_position(value),
+        None => Ok(Position::default()),
+    }
 }

@@ -35,6 +35,7 @@ impl RowSource for RowSnapshot<'_> {
         if let Some(row) = self.frozen.as_ref().and_then(|frozen| frozen.row(key)) {
             return Ok(row);
         }
+
         if self.rows.is_dense(key) {
             return self.packed_rows()?.get(key);
         }
@@ -47,6 +48,7 @@ impl RowSource for RowSnapshot<'_> {
         if from >= to {
             return Ok(());
         }
+
         let is_one_time = true;
         let stored = self.packed_rows()?.scan(Some((from, to)), is_descending, is_one_time);
         let frozen = self.frozen.iter().flat_map(|frozen| frozen.scan(&range));

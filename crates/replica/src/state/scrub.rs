@@ -30,6 +30,7 @@ pub(super) fn scrub_log_entries(
 ) -> Result<(), StoreFailure> {
     // The buffer may still have the bytes that the disk has lost.
     log.clear_read_buffer();
+
     body_index::visit(db, &mut |body, entry| {
         if entries.contains(&entry.location.index)
             && let Err(failure) = read_log_body(log, body, &entry)
@@ -50,7 +51,8 @@ pub(super) fn scrub_file(
     let verified = match File::open(db_dir.join(&file.name)) {
         // A compaction has replaced it.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
-        opened => file.verify(opened.map_err(failed)?),
+        Err(error) => return Err(failed(error)),
+        Ok(opened) => file.verify(opened),
     };
     verified.inspect_err(|failure| store.report_damage_in(db_dir, Some(&file.name), failure))
 }

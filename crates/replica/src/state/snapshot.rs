@@ -62,7 +62,7 @@ enum SnapshotStorage {
 
 /// The replica that has made a snapshot.
 pub(super) trait SnapshotOrigin: Send + Sync {
-    /// Begins to read the bodies in the log, which is held until the reader is dropped. This blocks
+    /// Begins to read the bodies in the log, which is pinned until the reader is dropped. This blocks
     /// the thread.
     fn open(self: Arc<Self>) -> io::Result<Box<dyn BodiesReader>>;
 
@@ -131,7 +131,10 @@ impl SnapshotData {
 
     /// The files that have a checksum.
     pub(super) fn stored_files(&self) -> Result<Vec<StoredFile>, StoreFailure> {
-        self.dir().map_or(Ok(Vec::new()), file_checksums::list)
+        match self.dir() {
+            Some(dir) => file_checksums::list(dir),
+            None => Ok(Vec::new()),
+        }
     }
 
     fn fail(&self, file: Option<&str>, failure: StoreFailure) -> io::Error {
@@ -150,20 +153,17 @@ impl SnapshotData {
         let stored = self.stored_files().map_err(|failure| self.fail(None, failure))?;
         let unverified = Mutex::new(stored.into_iter().map(|it| (it.name.clone(), it)).collect());
         let bodies = self.origin.clone().map(SnapshotOrigin::open).transpose()?;
+
         let mut files = self.files.clone();
-        files.extend(bodies.iter().map(|bodies| SnapshotFile {
-            name: BODIES_FILE.to_owned(),
-            bytes: bodies.file_bytes(),
-        }));
+        if let Some(bodies) = &bodies {
+            files.push(SnapshotFile { name: BODIES_FILE.to_owned(), bytes: bodies.file_bytes() });
+        }
         Ok(SnapshotReader { files, bodies, unverified, data: self.clone() })
     }
 
     /// Whether the files are gone or truncated, or a body could not be read, so that a newer
     /// snapshot is needed.
     pub(crate) fn has_failed(&self) -> bool {
-        let is_truncated = |dir: &Path, file: &SnapshotFile| {
-            fs::metadata(dir.join(&file.name)).is_ok_and(|data| data.len() < file.bytes)
-        };
         if let Some(dir) = self.dir()
             && (!dir.exists() || self.files.iter().any(|file| is_truncated(dir, file)))
         {
@@ -192,22 +192,28 @@ impl SnapshotData {
                     .map_or(contents.len(), |offset| offset.min(contents.len()));
                 Ok(contents.slice(from..contents.len().min(from.saturating_add(count))))
             }
-            SnapshotStorage::Dir(dir) => {
-                let file = File::open(dir.0.join(name))?;
-                let file_bytes = file.metadata()?.len();
-                if self.files.iter().any(|listed| listed.name == name && file_bytes < listed.bytes)
-                {
-                    return Err(io::Error::other(format!("snapshot file {name} is truncated")));
-                }
-                let remaining_bytes = file_bytes.saturating_sub(offset);
-                let mut buffer = BytesMut::zeroed(
-                    usize::try_from(remaining_bytes)
-                        .map_or(count, |remaining_bytes| remaining_bytes.min(count)),
-                );
-                file.read_exact_at(&mut buffer, offset)?;
-                Ok(buffer.freeze())
-            }
+            SnapshotStorage::Dir(dir) => self.read_from_dir(&dir.0, name, offset, count),
         }
+    }
+
+    fn read_from_dir(
+        &self,
+        dir: &Path,
+        name: &str,
+        offset: u64,
+        count: usize,
+    ) -> io::Result<Bytes> {
+        let file = File::open(dir.join(name))?;
+        let file_bytes = file.metadata()?.len();
+        if self.files.iter().any(|listed| listed.name == name && file_bytes < listed.bytes) {
+            return Err(io::Error::other(format!("snapshot file {name} is truncated")));
+        }
+
+        let remaining_bytes =
+            usize::try_from(file_bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let mut buffer = BytesMut::zeroed(remaining_bytes.min(count));
+        file.read_exact_at(&mut buffer, offset)?;
+        Ok(buffer.freeze())
     }
 
     /// The directory, if the snapshot is on disk.
@@ -228,9 +234,12 @@ pub(crate) struct SnapshotReader {
 impl SnapshotReader {
     /// The chunks of a file, in order. An empty file has one. This blocks the thread.
     pub(crate) fn chunks(&self, file: &SnapshotFile) -> io::Result<Vec<BackupChunk>> {
-        if let Some(bodies) = self.bodies.as_ref().filter(|_| file.name == BODIES_FILE) {
+        if let Some(bodies) = &self.bodies
+            && file.name == BODIES_FILE
+        {
             return Ok(bodies.chunks());
         }
+
         let mut hash = Sha256::new_with_prefix(&file.name).chain_update(file.bytes.to_be_bytes());
         if file_checksums::is_immutable(&file.name) {
             for offset in [0, file.bytes.saturating_sub(FINGERPRINT_BYTES as u64)] {
@@ -240,13 +249,15 @@ impl SnapshotReader {
             // RocksDB's other files are small.
             hash.update(self.data.read(&file.name, 0, usize::MAX)?);
         }
-        let chunk = |number: u64| {
+
+        let chunk_count = file.bytes.div_ceil(BACKUP_CHUNK_BYTES).max(1);
+        let chunks = (0..chunk_count).map(|number| {
             let start = number * BACKUP_CHUNK_BYTES;
             let id = hash.clone().chain_update(start.to_be_bytes()).finalize();
             let range = start..file.bytes.min(start + BACKUP_CHUNK_BYTES);
             BackupChunk { range, id: Bytes::copy_from_slice(&id) }
-        };
-        Ok((0..file.bytes.div_ceil(BACKUP_CHUNK_BYTES).max(1)).map(chunk).collect())
+        });
+        Ok(chunks.collect())
     }
 
     /// Verifies a whole file when it is first read, so a backup does not read the files that it has.
@@ -269,11 +280,16 @@ impl SnapshotReader {
             Some(bodies) if name == BODIES_FILE => bodies.read(offset, count)?,
             _ => self.data.read(name, offset, count)?,
         };
-        match bytes.is_empty() {
-            true => Err(io::Error::other(format!("snapshot file {name} is shorter than listed"))),
-            false => Ok(bytes),
+
+        if bytes.is_empty() {
+            return Err(io::Error::other(format!("snapshot file {name} is shorter than listed")));
         }
+        Ok(bytes)
     }
+}
+
+fn is_truncated(dir: &Path, file: &SnapshotFile) -> bool {
+    fs::metadata(dir.join(&file.name)).is_ok_and(|metadata| metadata.len() < file.bytes)
 }
 
 fn files_in(dir: &Path) -> io::Result<Vec<SnapshotFile>> {
@@ -341,6 +357,7 @@ impl SnapshotWriter {
         if !is_safe_name(name) {
             return Err(io::Error::other("a snapshot file has an unsafe name"));
         }
+
         let has_bodies = self.received(BODIES_FILE) > 0;
         if name == BODIES_FILE && !chunk.is_empty() {
             self.verify_files()?;
@@ -366,6 +383,7 @@ impl SnapshotWriter {
                 files.entry(name.to_owned()).or_default().extend_from_slice(chunk);
             }
         }
+
         *self.received.entry(name.to_owned()).or_default() += chunk.len() as u64;
         Ok(())
     }

@@ -31,7 +31,7 @@ use super::tables::{
 };
 use super::{body_index, live_bytes};
 use crate::limits::MAX_BACKUP_CHUNK_BYTES;
-use crate::log::{PurgeHold, ShardLog};
+use crate::log::{LogPin, ShardLog};
 
 /// The log and the store that a checkpoint was made of.
 pub(super) struct CheckpointOrigin {
@@ -70,7 +70,10 @@ impl CheckpointOrigin {
     /// Opens the checkpoint's body index, and returns it with the chunks of the file.
     fn open_index(&self) -> Result<(DB, Arc<[BodiesChunk]>), StoreFailure> {
         let index = open_read_only(&self.checkpoint_dir, &[BODY_INDEX]).map_err(failed)?;
-        let chunks = self.chunks.get().cloned().map_or_else(|| find_chunks(&index), Ok)?;
+        let chunks = match self.chunks.get() {
+            Some(chunks) => Arc::clone(chunks),
+            None => find_chunks(&index)?,
+        };
         Ok((index, Arc::clone(self.chunks.get_or_init(|| chunks))))
     }
 
@@ -81,11 +84,16 @@ impl CheckpointOrigin {
             Ok(None) => missing(body),
             Err(failure) => failure,
         };
+
+        // The body may have been relocated or repaired since the checkpoint.
         let db = self.store.upgrade().ok_or_else(|| failed("the replica has stopped"))?.db();
         let stored = db.get_cf(family(&db, BODIES)?, body.0.to_be_bytes()).map_err(failed)?;
-        if let Some(bytes) = stored.filter(|bytes| entry.matches(bytes)) {
+        if let Some(bytes) = stored
+            && entry.matches(&bytes)
+        {
             return Ok(bytes.into());
         }
+
         if body_index::find(&db, body)? != Some(entry) {
             let reason = "the log was purged during the copy, as happens on a nearly full disk";
             return Err(failed(format!("{reason}; try again")));
@@ -97,10 +105,10 @@ impl CheckpointOrigin {
 
 impl SnapshotOrigin for CheckpointOrigin {
     fn open(self: Arc<Self>) -> io::Result<Box<dyn BodiesReader>> {
-        let _hold = self.log.hold();
+        let pin = self.log.pin();
         let (index, chunks) = self.open_index().map_err(|failure| self.fail(None, failure))?;
         let cursor = Mutex::default();
-        Ok(Box::new(LogBodiesReader { source: self, index, chunks, cursor, _hold }))
+        Ok(Box::new(LogBodiesReader { source: self, index, chunks, cursor, _pin: pin }))
     }
 
     fn has_failed(&self) -> bool {
@@ -124,7 +132,7 @@ struct LogBodiesReader {
     chunks: Arc<[BodiesChunk]>,
     /// Where the last read ended.
     cursor: Mutex<BodiesCursor>,
-    _hold: PurgeHold,
+    _pin: LogPin,
 }
 
 /// A position between two records of the file.
@@ -150,11 +158,13 @@ fn find_chunks(index: &DB) -> Result<Arc<[BodiesChunk]>, StoreFailure> {
     let mut start = BodiesCursor::default();
     let mut end = 0;
     let mut hash = Sha256::new();
+
     body_index::visit(index, &mut |body, entry| {
         hash.update(body.0.to_be_bytes());
         hash.update(entry.location.bytes.to_be_bytes());
         hash.update(entry.checksum.to_be_bytes());
         end += entry.record_bytes();
+
         let is_full = end - start.offset >= MAX_BACKUP_CHUNK_BYTES as u64;
         if is_full || ends_chunk(body, entry.record_bytes()) {
             let id = Bytes::copy_from_slice(&hash.finalize_reset());
@@ -163,6 +173,7 @@ fn find_chunks(index: &DB) -> Result<Arc<[BodiesChunk]>, StoreFailure> {
         }
         Ok(())
     })?;
+
     if end > start.offset {
         chunks.push(BodiesChunk { start, end, id: Bytes::copy_from_slice(&hash.finalize()) });
     }
@@ -170,7 +181,7 @@ fn find_chunks(index: &DB) -> Result<Arc<[BodiesChunk]>, StoreFailure> {
 }
 
 impl LogBodiesReader {
-    /// Moves to the first record at or after `offset`. A resumed transfer and a backup have to move.
+    /// Moves to the first record at or after `offset`. A resumed transfer and a backup skip records.
     fn seek(&self, cursor: &mut BodiesCursor, offset: u64) -> Result<(), StoreFailure> {
         if cursor.offset != offset {
             let after = self.chunks.partition_point(|chunk| chunk.start.offset <= offset);
@@ -179,6 +190,7 @@ impl LogBodiesReader {
         if cursor.offset == offset {
             return Ok(());
         }
+
         body_index::visit_after(&self.index, cursor.after, &mut |body, entry| {
             *cursor =
                 BodiesCursor { offset: cursor.offset + entry.record_bytes(), after: Some(body) };
@@ -187,17 +199,25 @@ impl LogBodiesReader {
     }
 
     fn read_chunk(&self, cursor: &mut BodiesCursor, count: usize) -> Result<Bytes, StoreFailure> {
-        let (mut out, mut last, mut damage) = (Writer::default(), cursor.after, None);
+        let mut out = Writer::default();
+        let mut last = cursor.after;
+        let mut damage = None;
+
         body_index::visit_after(&self.index, cursor.after, &mut |body, entry| {
             match self.source.read_body(body, entry) {
                 Ok(bytes) => encode_body(&mut out, body, entry.checksum, &bytes),
-                // The other damaged bodies of the chunk are quarantined too.
-                Err(failure) => drop(damage.get_or_insert(failure)),
+                // The read continues, so that the other damaged bodies of the chunk are quarantined too.
+                Err(failure) => {
+                    damage.get_or_insert(failure);
+                }
             }
             last = Some(body);
             Ok(out.as_slice().len() < count && !ends_chunk(body, entry.record_bytes()))
         })?;
-        damage.map_or(Ok(()), Err)?;
+        if let Some(failure) = damage {
+            return Err(failure);
+        }
+
         let chunk = out.finish();
         *cursor = BodiesCursor { offset: cursor.offset + chunk.len() as u64, after: last };
         Ok(chunk)
@@ -210,11 +230,11 @@ impl BodiesReader for LogBodiesReader {
     }
 
     fn chunks(&self) -> Vec<BackupChunk> {
-        let convert = |chunk: &BodiesChunk| BackupChunk {
+        let chunks = self.chunks.iter().map(|chunk| BackupChunk {
             range: chunk.start.offset..chunk.end,
             id: chunk.id.clone(),
-        };
-        self.chunks.iter().map(convert).collect()
+        });
+        chunks.collect()
     }
 
     fn read(&self, offset: u64, count: usize) -> io::Result<Bytes> {
@@ -223,6 +243,7 @@ impl BodiesReader for LogBodiesReader {
         if cursor.offset != offset {
             return Err(io::Error::other(format!("no body begins at offset {offset}")));
         }
+
         self.read_chunk(&mut cursor, count).map_err(|failure| self.source.fail(None, failure))
     }
 }
@@ -266,18 +287,25 @@ impl BodyLoader {
 
     /// Makes the bodies durable, and returns the last one.
     pub(super) fn flush(&self) -> Result<Option<BodyRef>, StoreFailure> {
-        self.db.as_ref().map_or(Ok(()), flush_families)?;
+        if let Some(db) = &self.db {
+            flush_families(db)?;
+        }
         Ok(self.last)
     }
 
     fn take_db(&mut self) -> Result<DB, StoreFailure> {
-        let open = || open_db(&self.dir, &self.budget, self.dense).map_err(failed);
-        self.db.take().map_or_else(open, Ok)
+        match self.db.take() {
+            Some(db) => Ok(db),
+            None => open_db(&self.dir, &self.budget, self.dense).map_err(failed),
+        }
     }
 
     fn load(&mut self, db: &DB) -> Result<(), StoreFailure> {
         let (bodies, rest) = decode_bodies(&self.partial).map_err(failed)?;
-        let (stored, mut batch) = (family(db, BODIES)?, WriteBatch::default());
+        let stored = family(db, BODIES)?;
+
+        // The bodies must arrive in the order of the index, and with its checksums.
+        let mut batch = WriteBatch::default();
         let mut unlisted = bodies.iter().peekable();
         body_index::visit_after(db, self.last, &mut |listed, entry| {
             let arrived = unlisted.next_if(|(body, bytes)| *body == listed && entry.matches(bytes));
@@ -285,9 +313,11 @@ impl BodyLoader {
             batch.put_cf(stored, body.0.to_be_bytes(), bytes);
             Ok(true)
         })?;
+
         if let Some((body, _)) = unlisted.next() {
             return Err(failed(format!("body {} differs from the snapshot's index", body.0)));
         }
+
         db.write_opt(batch, &no_wal()).map_err(failed)?;
         self.last = bodies.last().map(|(body, _)| *body).or(self.last);
         let loaded_bytes = self.partial.len() - rest.len();
@@ -307,14 +337,19 @@ impl BodiesSink for BodyLoader {
 
     fn finish(&mut self) -> io::Result<()> {
         let mut db = self.take_db().map_err(io::Error::other)?;
-        let lacks = &mut |body: BodyRef, _| Err(failed(format!("body {} is missing", body.0)));
-        body_index::visit_after(&db, self.last, lacks).map_err(io::Error::other)?;
+
+        // Any entry of the index after the last body is one that has not arrived.
+        body_index::visit_after(&db, self.last, &mut |body, _| {
+            Err(failed(format!("body {} is missing", body.0)))
+        })
+        .map_err(io::Error::other)?;
 
         let mut batch = WriteBatch::default();
         live_bytes::write(&db, &mut batch, 0).map_err(io::Error::other)?;
         db.write_opt(batch, &no_wal()).map_err(io::Error::other)?;
         flush_families(&db).map_err(io::Error::other)?;
-        // The next opening creates an empty one.
+
+        // The index points into the sender's log. The next opening creates an empty one.
         db.drop_cf(BODY_INDEX).map_err(io::Error::other)
     }
 }

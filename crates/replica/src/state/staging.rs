@@ -25,7 +25,7 @@ struct Progress {
     /// The file of the last piece, and where that piece ended.
     file: String,
     offset: u64,
-    /// RocksDB's files are complete and right. It changes them from now on.
+    /// RocksDB's files are complete and verified. It changes them from now on.
     are_files_verified: bool,
     last_body: Option<BodyRef>,
 }
@@ -78,7 +78,7 @@ impl StagedSnapshot {
         Ok(Self { dir, bodies, is_verification_old: progress.are_files_verified, progress })
     }
 
-    /// Deletes what was built in `dir`. The progress goes first, so that it never claims missing files.
+    /// Deletes what was built in `dir`. The progress is deleted first, so that it never lists missing files.
     pub(crate) fn delete(dir: &Path) -> io::Result<()> {
         let progress = Progress::path(dir);
         if let Some(parent) = dir.parent()
@@ -140,7 +140,7 @@ impl StagedSnapshot {
         self.save()
     }
 
-    /// Makes the pieces so far survive a restart, unless the last one ends within a body.
+    /// Makes the pieces so far durable. Does nothing if the last one ends within a body.
     pub(crate) fn save(&mut self) -> io::Result<()> {
         if !self.bodies.is_between_bodies() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Verifies the files of a snapshot as they pass by, without room for them.
+//! Verifies the files of a snapshot as they are streamed, without storing them.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -9,6 +9,7 @@ use super::bodies::{BODIES_FILE, decode_bodies};
 use super::file_checksums;
 use super::snapshot::is_safe_name;
 
+/// Verifies one snapshot.
 pub(crate) struct StreamCheck {
     /// Gets the manifest and RocksDB's other small files, and an empty file for each large one.
     dir: PathBuf,
@@ -27,7 +28,8 @@ impl StreamCheck {
     pub(crate) fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
         if name == BODIES_FILE {
             self.partial.extend_from_slice(bytes);
-            self.partial = decode_bodies(&self.partial)?.1.to_vec();
+            let (_, rest) = decode_bodies(&self.partial)?;
+            self.partial = rest.to_vec();
             return Ok(());
         }
         if !is_safe_name(name) {

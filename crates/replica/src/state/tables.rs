@@ -22,6 +22,7 @@ use rocksdb::{
 };
 use tercet_machine::{DenseKeyRange, StoreFailure};
 
+use super::damage::kind_of;
 use super::memtable::MemtableBudget;
 use crate::limits::{
     BLOCK_CACHE_SHARD_BITS, MAX_MEMTABLE_BYTES, MAX_SMALL_BODY_BYTES, MAX_TABLE_FILES_OPEN,
@@ -93,14 +94,19 @@ impl Default for RowStoreMemory {
     }
 }
 
-impl FromStr for RowStoreMemory {
-    type Err = String;
+/// The text is not a number of MiB within the allowed range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected MiB from {} to {}", ROW_STORE_MEMORY_MIB.start(), ROW_STORE_MEMORY_MIB.end())]
+pub struct InvalidRowStoreMemory;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (min, max) = ROW_STORE_MEMORY_MIB.into_inner();
-        let mib = text.parse().ok().filter(|mib| ROW_STORE_MEMORY_MIB.contains(mib));
-        let mib: usize = mib.ok_or_else(|| format!("expected MiB from {min} to {max}"))?;
-        Ok(Self { bytes: mib << 20 })
+impl FromStr for RowStoreMemory {
+    type Err = InvalidRowStoreMemory;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.parse::<usize>() {
+            Ok(mib) if ROW_STORE_MEMORY_MIB.contains(&mib) => Ok(Self { bytes: mib << 20 }),
+            _ => Err(InvalidRowStoreMemory),
+        }
     }
 }
 
@@ -116,12 +122,14 @@ impl RocksBudget {
         cache.set_capacity(memory.bytes);
         cache.set_num_shard_bits(BLOCK_CACHE_SHARD_BITS);
         let cache = Cache::new_lru_cache_opts(&cache);
+
         let allow_stall = false;
         let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
             memory.write_buffers_bytes(),
             allow_stall,
             cache.clone(),
         );
+
         let memtables = MemtableBudget::new(memory.memtable_bytes());
         Self { cache, buffers, memtables, compaction_turn: Arc::default() }
     }
@@ -166,19 +174,56 @@ pub(super) fn open_db(
         Some(DenseKeyRange { is_append_only: false, .. }) => MOSTLY_APPENDED,
         _ => SCATTERED,
     };
+    let options = database_options(budget)?;
+    let family = family_options(budget, &profile)?;
+
+    // Large bodies go into blob files, so that compactions copy their keys and not their bytes.
+    let mut bodies = family.clone();
+    bodies.set_enable_blob_files(true);
+    bodies.set_min_blob_size(MAX_SMALL_BODY_BYTES as u64);
+    bodies.set_enable_blob_gc(true);
+    bodies.set_blob_gc_age_cutoff(BLOB_GC_FRACTION);
+    // Space is freed in whole files.
+    bodies.set_blob_file_size(WRITE_BUFFER_BYTES as u64);
+
+    // Many rows are looked up before they are written for the first time.
+    let mut rows = family.clone();
+    rows.set_memtable_whole_key_filtering(true);
+    rows.set_memtable_prefix_bloom_ratio(WRITE_BUFFER_FILTER_RATIO);
+
+    let families = FAMILIES.map(|name| match name {
+        ROWS => (name, rows.clone()),
+        BODIES => (name, bodies.clone()),
+        _ => (name, family.clone()),
+    });
+    let families = families.into_iter().chain([("default", Options::default())]);
+    DB::open_cf_with_opts(&options, path, families)
+}
+
+fn database_options(budget: &RocksBudget) -> Result<Options, rocksdb::Error> {
     let mut options = Options::default().get_options_from_string(FILE_CHECKSUMS)?;
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_atomic_flush(true);
     options.set_write_buffer_manager(&budget.buffers);
+
     // Compactions run at normal priority. At a lower one they starve on a busy node, and writes
     // then stop for a minute at a time.
     options.set_max_background_jobs(2);
+
     options.set_keep_log_file_num(4);
     options.set_max_log_file_size(MAX_HISTORY_FILE_BYTES);
     options.set_max_manifest_file_size(MAX_HISTORY_FILE_BYTES);
     options.set_manifest_preallocation_size(MAX_HISTORY_FILE_BYTES);
     options.set_max_open_files(MAX_TABLE_FILES_OPEN);
+    Ok(options)
+}
+
+/// The options that all column families have in common.
+fn family_options(
+    budget: &RocksBudget,
+    profile: &CompactionProfile,
+) -> Result<Options, rocksdb::Error> {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(&budget.cache);
     table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
@@ -188,11 +233,13 @@ pub(super) fn open_db(
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_partition_filters(true);
     table.set_pin_top_level_index_and_filter(true);
+
     let mut family = Options::default().get_options_from_string(SORTED_ACCESS)?;
     family.set_block_based_table_factory(&table);
     family.set_compression_type(DBCompressionType::Lz4);
     family.set_write_buffer_size(WRITE_BUFFER_BYTES);
     family.set_max_write_buffer_number(6);
+
     family.set_level_zero_file_num_compaction_trigger(profile.level0_files);
     family.set_level_zero_slowdown_writes_trigger(profile.level0_slowdown_files);
     family.set_level_zero_stop_writes_trigger(2 * profile.level0_slowdown_files);
@@ -200,30 +247,12 @@ pub(super) fn open_db(
     family.set_target_file_size_base(profile.file_bytes);
     // The two zeros turn off the other trigger, a run of tombstones within a file.
     family.add_compact_on_deletion_collector_factory(0, 0, COMPACTED_TOMBSTONE_RATIO);
-    // Large bodies go into blob files, so that compactions copy their keys and not their bytes.
-    let mut bodies = family.clone();
-    bodies.set_enable_blob_files(true);
-    bodies.set_min_blob_size(MAX_SMALL_BODY_BYTES as u64);
-    bodies.set_enable_blob_gc(true);
-    bodies.set_blob_gc_age_cutoff(BLOB_GC_FRACTION);
-    // Space is freed in whole files.
-    bodies.set_blob_file_size(WRITE_BUFFER_BYTES as u64);
-    // Many rows are looked up before they are written for the first time.
-    let mut rows = family.clone();
-    rows.set_memtable_whole_key_filtering(true);
-    rows.set_memtable_prefix_bloom_ratio(WRITE_BUFFER_FILTER_RATIO);
-    let options_of = |name: &'static str| match name {
-        ROWS => (name, rows.clone()),
-        BODIES => (name, bodies.clone()),
-        _ => (name, family.clone()),
-    };
-    let families = FAMILIES.map(options_of).into_iter().chain([("default", Options::default())]);
-    DB::open_cf_with_opts(&options, path, families)
+    Ok(family)
 }
 
 /// A column family by its name.
 pub(super) fn family<'db>(db: &'db DB, name: &str) -> Result<&'db ColumnFamily, StoreFailure> {
-    db.cf_handle(name).ok_or_else(|| StoreFailure(format!("column family {name} is missing")))
+    db.cf_handle(name).ok_or_else(|| StoreFailure::new(format!("column family {name} is missing")))
 }
 
 /// Writes the write buffers of all column families to table files.
@@ -250,8 +279,10 @@ pub(super) fn no_wal() -> WriteOptions {
     options
 }
 
+/// Converts an error of RocksDB, or of the files around it.
 pub(super) fn failed(error: impl std::fmt::Display) -> StoreFailure {
-    StoreFailure(error.to_string())
+    let message = error.to_string();
+    StoreFailure { kind: kind_of(&message), message }
 }
 
 #[cfg(test)]

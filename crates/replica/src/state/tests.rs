@@ -433,7 +433,7 @@ fn snapshot_has_all_live_bodies() {
     target.add(1..=3);
     let (_, snapshot) = source.rows.checkpoint().expect("a checkpoint");
     let reader = snapshot.open().expect("opened");
-    assert!(source.rows.log.has_purge_hold());
+    assert!(source.rows.log.is_pinned());
     // Later changes on the sender do not affect the snapshot.
     source.drop_bodies(1..=30);
     let received = send(&reader, &target.rows, u64::MAX).expect("sent").finish().expect("complete");
@@ -529,7 +529,7 @@ fn damaged_body_is_not_returned_until_it_is_repaired() {
     assert_eq!(store.body(1), Ok(Some(body_bytes(1))));
     assert_eq!(store.rows.damage(), None);
     let damaged = store.body(2).expect_err("not returned");
-    assert!(damaged.0.contains("checksum"), "{damaged}");
+    assert!(damaged.message.contains("checksum"), "{damaged}");
     assert_eq!(store.rows.damage(), None, "the body can be repaired from another replica");
     let quarantined = |store: &TestStore| {
         store.rows.quarantine().iter().map(|(body, _)| body.0).collect::<Vec<_>>()
@@ -609,7 +609,7 @@ fn read_is_repeated_if_the_database_is_replaced() {
             return read_position_of(db);
         }
         store.rows.clear()?;
-        Err(StoreFailure("the files are deleted".to_owned()))
+        Err(StoreFailure::new("the files are deleted".to_owned()))
     });
     assert_eq!(found, Ok(Position::default()));
 }

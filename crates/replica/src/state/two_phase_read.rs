@@ -32,7 +32,8 @@ const BODIES_AT_ONCE: usize = 8;
 const MIN_PREFETCH_ROWS: usize = 32;
 const MAX_PREFETCH_ROWS: usize = 65_536;
 
-/// The reads of this process that have given up. They come in bursts, so only some are logged.
+/// The reads of this process that had to use the disk under the lock. They come in bursts, so only some are
+/// logged.
 static READS_UNDER_LOCK: AtomicU64 = AtomicU64::new(0);
 
 impl<M: Machine> AppliedState<M> {
@@ -44,11 +45,12 @@ impl<M: Machine> AppliedState<M> {
             if rows.misses.get_mut().is_empty() {
                 return result;
             }
-            // The failure may be in a row that the read does not need. The read below finds out.
+            // The failure may be in a row that the read does not need. The read under the lock will show that.
             if run_in_place(|| rows.load_misses()).is_err() {
                 break;
             }
         }
+
         let reads = READS_UNDER_LOCK.fetch_add(1, Ordering::Relaxed) + 1;
         if reads.is_power_of_two() {
             tracing::warn!(
@@ -80,24 +82,29 @@ struct RowsInMemory<'a> {
 
 impl<'a> RowsInMemory<'a> {
     fn new(engine: &'a dyn RowEngine) -> Self {
-        let (misses, bodies) = (RefCell::default(), BTreeMap::new());
-        Self { engine, misses, bodies, prefetch_rows: MIN_PREFETCH_ROWS }
+        Self {
+            engine,
+            misses: RefCell::default(),
+            bodies: BTreeMap::new(),
+            prefetch_rows: MIN_PREFETCH_ROWS,
+        }
     }
 
-    /// Records a miss. Fails to end an attempt that has collected enough.
+    /// Records a miss. Fails once the attempt has collected enough of them, which ends it.
     fn record(&self, miss: Miss) -> Result<(), StoreFailure> {
         let mut misses = self.misses.borrow_mut();
         if misses.len() >= MAX_READ_MISSES {
-            return Err(StoreFailure("the rows are not in memory".to_owned()));
+            return Err(StoreFailure::new("the rows are not in memory".to_owned()));
         }
         misses.push(miss);
         Ok(())
     }
 
-    /// Also fails if the cache has not kept all that was loaded, as while write buffers fill some of
-    /// its shards. Further attempts would then be in vain, and take seconds.
+    /// Loads what the last attempt has missed. Also fails if the cache has evicted some of it at once, as
+    /// happens while write buffers fill its shards. Further attempts would then be in vain, and take seconds.
     fn load_misses(&mut self) -> Result<(), StoreFailure> {
-        let (mut bodies, mut has_scans) = (Vec::new(), false);
+        let mut bodies = Vec::new();
+        let mut has_scans = false;
         for miss in self.misses.take() {
             match miss {
                 Miss::Rows(keys) => {
@@ -113,6 +120,7 @@ impl<'a> RowsInMemory<'a> {
                 Miss::Bodies(missed) => bodies.extend(missed),
             }
         }
+
         if has_scans {
             self.prefetch_rows = MAX_PREFETCH_ROWS.min(2 * self.prefetch_rows);
         }
@@ -129,12 +137,14 @@ impl<'a> RowsInMemory<'a> {
                 Ok(found) => found.into_iter().map(Ok).collect(),
                 Err(_) => bodies.iter().map(|body| self.engine.body(*body)).collect(),
             };
+
             for (body, result) in bodies.iter().zip(results) {
                 // A deleted body is not kept: it may return, as a rejected dead letter does.
                 let Some(result) = result.transpose() else { continue };
                 loaded_bytes += result.as_ref().map_or(0, Bytes::len);
                 self.bodies.insert(*body, result);
             }
+
             if loaded_bytes >= READ_AHEAD_BODY_BYTES {
                 return;
             }
@@ -142,21 +152,35 @@ impl<'a> RowsInMemory<'a> {
     }
 
     fn unloaded_bodies(&self, bodies: &[BodyRef]) -> Result<Vec<Option<Bytes>>, StoreFailure> {
-        memory_only::run(|| self.engine.bodies(bodies)).or_else(|_| {
-            self.record(Miss::Bodies(bodies.to_vec())).map(|()| vec![None; bodies.len()])
-        })
+        match memory_only::run(|| self.engine.bodies(bodies)) {
+            Ok(found) => Ok(found),
+            Err(_) => {
+                self.record(Miss::Bodies(bodies.to_vec()))?;
+                Ok(vec![None; bodies.len()])
+            }
+        }
     }
 }
 
 impl RowSource for RowsInMemory<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreFailure> {
-        memory_only::run(|| self.engine.get(key))
-            .or_else(|_| self.record(Miss::Rows(vec![Key::copy_from_slice(key)])).map(|()| None))
+        match memory_only::run(|| self.engine.get(key)) {
+            Ok(row) => Ok(row),
+            Err(_) => {
+                self.record(Miss::Rows(vec![Key::copy_from_slice(key)]))?;
+                Ok(None)
+            }
+        }
     }
 
     fn get_many(&self, keys: &[Key]) -> Result<Vec<Option<Bytes>>, StoreFailure> {
-        memory_only::run(|| self.engine.get_many(keys))
-            .or_else(|_| self.record(Miss::Rows(keys.to_vec())).map(|()| vec![None; keys.len()]))
+        match memory_only::run(|| self.engine.get_many(keys)) {
+            Ok(rows) => Ok(rows),
+            Err(_) => {
+                self.record(Miss::Rows(keys.to_vec()))?;
+                Ok(vec![None; keys.len()])
+            }
+        }
     }
 
     fn scan_range(&self, range: ScanRange<'_>, visit: RowVisitor<'_>) -> Result<(), StoreFailure> {
@@ -167,16 +191,23 @@ impl RowSource for RowsInMemory<'_> {
                 visit(key, value)
             })
         });
+
         let stored_range = memory_only::take_last_scan();
         if scanned.is_ok() {
             return Ok(());
         }
+
         let (mut from, mut to) =
             stored_range.unwrap_or_else(|| (range.from.to_vec(), range.to.to_vec()));
         // The rows up to the last visited one are in memory.
         if from < last_key && last_key < to {
-            *(if range.is_descending { &mut to } else { &mut from }) = last_key;
+            if range.is_descending {
+                to = last_key;
+            } else {
+                from = last_key;
+            }
         }
+
         self.record(Miss::Scan { range: (from, to), is_descending: range.is_descending })
     }
 
@@ -188,13 +219,14 @@ impl RowSource for RowsInMemory<'_> {
         if self.bodies.is_empty() {
             return self.unloaded_bodies(bodies);
         }
+
         let unloaded = bodies.iter().copied().filter(|body| !self.bodies.contains_key(body));
         let mut unloaded = self.unloaded_bodies(&unloaded.collect::<Vec<_>>())?.into_iter();
-        let body = |body: &BodyRef| match self.bodies.get(body) {
+        let found = bodies.iter().map(|body| match self.bodies.get(body) {
             Some(loaded) => loaded.clone().map(Some),
             None => Ok(unloaded.next().flatten()),
-        };
-        bodies.iter().map(body).collect()
+        });
+        found.collect()
     }
 }
 

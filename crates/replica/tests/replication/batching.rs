@@ -15,6 +15,7 @@ use tercet_machine::{RequestId, ShardId};
 use tercet_replica::Urgency;
 use tercet_replica::limits::BACKGROUND_LINGER;
 use tercet_replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
+use tercet_wait::Wait;
 use tokio::time::{Instant, sleep};
 
 use crate::loopback::{DEADLINE, write};
@@ -32,14 +33,13 @@ async fn proposer_survives_a_leader_change_while_a_background_command_lingers() 
     let (_, transferred) = tokio::join!(background, cluster.transfer_leader(leader));
     transferred.expect("leadership is transferred");
     sleep(BACKGROUND_LINGER * 2).await;
-    let started = Instant::now();
+    let wait = Wait::up_to(DEADLINE).every(Duration::from_millis(50));
     while let Err(error) = shard.propose(RequestId::NONE, &write(1, 2)).await {
-        assert!(started.elapsed() < DEADLINE, "the proposer is stuck: {error:?}");
         // Transfer leadership back.
         if let Some(other) = cluster.leader().filter(|other| *other != leader) {
             let _ = cluster.transfer_leader(other).await;
         }
-        sleep(Duration::from_millis(50)).await;
+        wait.sleep(format!("the proposer is stuck: {error:?}")).await;
     }
     for node in cluster.running() {
         cluster.kill(node).await;
@@ -117,10 +117,9 @@ async fn outbox_acknowledgement_shares_the_next_entry_or_gets_its_own() {
         entry_span.is_some_and(|entry_span| entry_span < RECORDS * 3 / 2),
         "{RECORDS} records: {entries:?}"
     );
-    let posted = Instant::now();
+    let wait = Wait::up_to(Duration::from_secs(1)).every(Duration::from_millis(1));
     while !shard.outbox_status().is_empty() {
-        assert!(posted.elapsed() < Duration::from_secs(1), "the last record is never acknowledged");
-        sleep(Duration::from_millis(1)).await;
+        wait.sleep("the last record is never acknowledged").await;
     }
     for cluster in [source, target] {
         for node in cluster.running() {

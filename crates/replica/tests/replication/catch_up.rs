@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tercet_machine::{BodyRef, RequestId, ShardId, StoreFailure};
 use tercet_replica::simulation::SimulatedCluster;
 use tercet_replica::{Role, StartError, Volume};
-use tokio::time::{Instant, sleep};
+use tercet_wait::Wait;
 
 use crate::loopback::{DEADLINE, LoopbackCluster, body, wait_for, write};
 use crate::register::{Command, Register};
@@ -202,7 +202,7 @@ async fn damaged_body_is_quarantined_until_a_peer_repairs_it() {
     check_bodies(&cluster, node, 9..=9);
     let read = read_body_3(&cluster, node);
     assert!(
-        read.as_ref().is_err_and(|failure| failure.0.contains("checksum")),
+        read.as_ref().is_err_and(|failure| failure.message.contains("checksum")),
         "a damaged body is never returned: {read:?}"
     );
     let status = cluster.shard(node, SHARD).status();
@@ -233,7 +233,7 @@ async fn body_damaged_on_all_nodes_stops_a_replica() {
     let node = cluster.follower(SHARD).await;
     let shard = cluster.shard(node, SHARD);
     let read = read_body_3(&cluster, node);
-    assert!(read.as_ref().is_err_and(|failure| failure.0.contains("checksum")), "{read:?}");
+    assert!(read.as_ref().is_err_and(|failure| failure.message.contains("checksum")), "{read:?}");
     let repairing = wait_for("the status reports the damage", || shard.status().repairing).await;
     assert!(repairing.contains("checksum"), "{repairing}");
     // Only one replica is sure to stop. The other two then get no answer from it, and keep waiting
@@ -293,7 +293,7 @@ async fn node_without_its_data_cannot_rejoin_under_its_id() {
 /// The last index that `node` has acknowledged to the current leader.
 fn matched_index(cluster: &SimulatedCluster<Register>, node: u64) -> Option<u64> {
     let members = cluster.shard(cluster.leader()?)?.status().members;
-    members.into_iter().find(|(member, _, _)| *member == node)?.2
+    members.into_iter().find(|member| member.node == node)?.matched
 }
 
 #[tokio::test(start_paused = true)]
@@ -312,18 +312,16 @@ async fn acknowledged_snapshot_survives_an_immediate_crash() {
     }
     cluster.flush(leader, 0).await.expect("the rows are flushed");
     let purged = || cluster.shard(leader).map_or(0, |shard| shard.status().purged);
-    let deadline = Instant::now() + DEADLINE;
+    let wait = Wait::up_to(DEADLINE).every(Duration::from_millis(10));
     while purged() < 20 {
-        assert!(Instant::now() < deadline, "the log is not purged");
-        sleep(Duration::from_millis(10)).await;
+        wait.sleep("the log is not purged").await;
     }
     // With slow disks, an acknowledgement that is wrongly sent before the fsync would arrive while
     // the snapshot is not durable yet.
     cluster.network().set_fsync_latency(100_000..100_001);
     cluster.restart(lagging).await.expect("the node restarts");
     while matched_index(&cluster, lagging) < Some(purged()) {
-        assert!(Instant::now() < deadline, "the snapshot is not acknowledged");
-        sleep(Duration::from_millis(1)).await;
+        wait.every(Duration::from_millis(1)).sleep("the snapshot is not acknowledged").await;
     }
     cluster.kill(lagging).await;
     cluster.restart(lagging).await.expect("the node has all that it acknowledged");

@@ -12,6 +12,7 @@ use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use tercet_machine::{BodyRef, ShardId};
 use tercet_replica::{ProposeError, ScrubSchedule, Volume, read_file, verify_backup_files};
+use tercet_wait::Wait;
 
 use crate::export::collect_parts;
 use crate::loopback::{DEADLINE, LoopbackCluster, body, wait_for, write};
@@ -80,9 +81,10 @@ async fn wait_for_repair(cluster: &LoopbackCluster, node: u64, damaged: PathBuf)
 
 /// A repaired replica takes its leadership back, which can leave the outcome of a proposal unknown.
 async fn propose_until_known(cluster: &LoopbackCluster, command: &Command) {
-    let began = std::time::Instant::now();
+    let wait = Wait::up_to(DEADLINE);
     while let Err(error) = cluster.propose(SHARD, command).await {
-        assert!(matches!(error, ProposeError::Unknown(_)) && began.elapsed() < DEADLINE, "{error}");
+        assert!(matches!(error, ProposeError::Unknown(_)), "{error}");
+        wait.check(error);
     }
 }
 

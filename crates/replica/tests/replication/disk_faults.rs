@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tercet_machine::RequestId;
 use tercet_replica::simulation::SimulatedCluster;
+use tercet_wait::{Wait, lazy};
 use tokio::time::Instant;
 
 use crate::loopback::write;
@@ -16,13 +17,12 @@ type InjectFault = fn(&Cluster, u64);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 async fn wait_for_failure(cluster: &Cluster, node: u64) -> String {
-    let deadline = Instant::now() + CALL_TIMEOUT;
+    let wait = Wait::up_to(CALL_TIMEOUT).every(Duration::from_millis(1));
     loop {
         if let Some(reason) = cluster.failure(node) {
             return reason;
         }
-        assert!(Instant::now() < deadline, "node {node} reports no failure");
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        wait.sleep(format!("node {node} reports no failure")).await;
     }
 }
 
@@ -92,10 +92,9 @@ async fn leader_with_a_slow_disk_replies_once_both_followers_have_synced() {
         .propose(other, RequestId::NONE, &write(1, 20), CALL_TIMEOUT)
         .await
         .expect("the proposal is applied");
-    let deadline = Instant::now() + CALL_TIMEOUT;
+    let wait = Wait::up_to(CALL_TIMEOUT).every(Duration::from_millis(10));
     while cluster.state_hashes().windows(2).any(|pair| pair[0] != pair[1]) {
-        assert!(Instant::now() < deadline, "the replicas differ: {:?}", cluster.state_hashes());
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        wait.sleep(lazy(|| format!("the replicas differ: {:?}", cluster.state_hashes()))).await;
     }
     for node in 1..=3 {
         cluster.kill(node).await;

@@ -16,6 +16,7 @@ use tercet_replica::{
     Applied, ProposeError, RaftGroup, RaftNode, RaftNodeConfig, RaftTimers, Replicas,
     ScrubSchedule, StartError, Volume, system_wall_clock,
 };
+use tercet_wait::Wait;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
@@ -122,13 +123,12 @@ pub(crate) struct LoopbackCluster {
 
 /// Polls until `poll` returns a value. Panics after [`DEADLINE`].
 pub(crate) async fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + DEADLINE;
+    let wait = Wait::up_to(DEADLINE).every(Duration::from_millis(5));
     loop {
         if let Some(value) = poll() {
             return value;
         }
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        wait.sleep(format!("waiting until {what}")).await;
     }
 }
 
@@ -342,10 +342,9 @@ impl LoopbackCluster {
     /// Waits until a stopped node has finished with its files.
     pub(crate) async fn wait_until_unlocked(&self, node: u64) {
         let lock = std::fs::File::open(self.data_dir(node).join("LOCK")).expect("it exists");
-        let deadline = Instant::now() + DEADLINE;
+        let wait = Wait::up_to(DEADLINE).every(Duration::from_millis(5));
         while lock.try_lock().is_err() {
-            assert!(Instant::now() < deadline, "node {node} keeps its data directory locked");
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            wait.sleep(format!("node {node} keeps its data directory locked")).await;
         }
     }
 

@@ -12,7 +12,8 @@ use tercet_replica::{
     ErrorClass, Leader, LeaderMessage, LeaderRequest, MemberChange, MemberError, NoResponse,
     RaftGroup, RaftNode, Retries,
 };
-use tokio::time::{Instant, sleep};
+use tercet_wait::{Wait, lazy};
+use tokio::time::sleep;
 
 use crate::loopback::{CALLS, DEADLINE, LoopbackCluster, wait_for, write};
 use crate::register::{Command, Register, decode_number, delivery_count_key};
@@ -77,7 +78,7 @@ async fn probe(caller: &RaftNode) -> Result<(), NoResponse> {
 
 /// Retries the change on the current leader until it succeeds.
 async fn change_members(cluster: &LoopbackCluster, change: MemberChange) {
-    let deadline = Instant::now() + DEADLINE;
+    let wait = Wait::up_to(DEADLINE);
     loop {
         let node = &cluster.nodes[&leader(cluster, SHARD).await];
         let Err(error) = node.replica.change_member(SHARD, change.clone()).await else { return };
@@ -85,8 +86,7 @@ async fn change_members(cluster: &LoopbackCluster, change: MemberChange) {
             // This fails if the transfer of the last round has just ended.
             let _ = node.replica.transfer_leader(SHARD, None).await;
         }
-        assert!(Instant::now() < deadline, "{change:?}: {error}");
-        sleep(Duration::from_millis(20)).await;
+        wait.sleep(format!("{change:?}: {error}")).await;
     }
 }
 
@@ -146,9 +146,9 @@ async fn units_are_placed_in_zones_and_reach_each_other() {
 async fn a_new_shard_starts_without_its_first_leader_which_joins_later() {
     let (mut cluster, added) = (LoopbackCluster::start_with_directory(4, 1).await, ShardId(3));
     cluster.stop(4).await;
-    let deadline = Instant::now() + DEADLINE;
+    let wait = Wait::up_to(DEADLINE);
     while let Err(error) = cluster.nodes[&1].replica.add_shards(added, &[4, 1, 2]).await {
-        assert!(Instant::now() < deadline, "{error}");
+        wait.check(error);
     }
     assert_eq!(propose(&cluster, leader(&cluster, added).await, added, &write(1, 1)).await, 1);
     cluster.restart_when_free(4).await;
@@ -204,14 +204,15 @@ async fn non_members_make_no_calls_while_idle_and_share_their_lookups() {
     let calls = || CALLS.load(Ordering::Relaxed);
     // Heartbeats use streams, which two calls renew every few seconds. One poll of the members by
     // each non-member would be 108 calls.
-    let (followers, deadline) = (NODES - 1 + 2 * SHARDS, Instant::now() + DEADLINE);
+    let followers = NODES - 1 + 2 * SHARDS;
+    let wait = Wait::up_to(DEADLINE);
     loop {
         let before = calls();
         sleep(Duration::from_millis(2_500)).await;
         if calls() - before <= followers {
             break;
         }
-        assert!(Instant::now() < deadline, "{} calls in an idle cluster", calls() - before);
+        wait.check(lazy(|| format!("{} calls in an idle cluster", calls() - before)));
     }
 
     let members = holders(&cluster, SHARD);

@@ -2,10 +2,10 @@
 //! members, and never exchanges entries with the lost nodes.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use tercet_machine::{BodyRef, RequestId, ShardId};
 use tercet_replica::{EmptyShard, MemberChange, MemberError, ProposeError, RaftGroup, StartError};
+use tercet_wait::Wait;
 
 use crate::loopback::{DEADLINE, LoopbackCluster, body, wait_for, write};
 use crate::register::{
@@ -71,11 +71,10 @@ fn apply_count(shard: &RaftGroup<Register>, client: u32, number: u64) -> u64 {
 }
 
 async fn change_members(cluster: &LoopbackCluster, id: ShardId, change: MemberChange) {
-    let deadline = tokio::time::Instant::now() + DEADLINE;
+    let wait = Wait::up_to(DEADLINE);
     while let Err(error) = cluster.nodes[&SURVIVOR].replica.change_member(id, change.clone()).await
     {
-        assert!(tokio::time::Instant::now() < deadline, "{change:?}: {error}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        wait.sleep(format!("{change:?}: {error}")).await;
     }
 }
 

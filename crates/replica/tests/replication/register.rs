@@ -191,12 +191,12 @@ impl Machine for Register {
         source: ShardId,
         record: u64,
         rows: &mut Rows,
-    ) -> Result<(), String> {
+    ) -> Result<(), tercet_machine::RecordRejection> {
         increment(rows, delivery_count_key(source, record));
         Ok(())
     }
 
-    fn resume(&mut self, context: &Context, _: Resumption, rows: &mut Rows) {
+    fn continue_from_copy(&mut self, context: &Context, _: Resumption, rows: &mut Rows) {
         rows.put(Key::copy_from_slice(&RESUMED_KEY), encode_number(context.index.0));
     }
 }

@@ -7,6 +7,7 @@ use futures::future::join_all;
 use tercet_machine::RequestId;
 use tercet_replica::StartError;
 use tercet_replica::simulation::SimulatedCluster;
+use tercet_wait::Wait;
 use tokio::time::{Instant, sleep};
 
 use crate::loopback::write;
@@ -29,14 +30,18 @@ async fn start_with_writes() -> (Cluster, u64, u64) {
     }
     let leader = cluster.leader().expect("a leader is elected");
     let follower = leader % 3 + 1;
-    let deadline = Instant::now() + CALL_TIMEOUT;
+    let wait = Wait::up_to(CALL_TIMEOUT).every(Duration::from_millis(5));
     loop {
         let status = cluster.shard(leader).expect("the node is running").status();
-        if status.members.contains(&(follower, Cluster::address(follower), Some(status.last))) {
+        let caught_up = tercet_replica::MemberStatus {
+            node: follower,
+            address: Cluster::address(follower),
+            matched: Some(status.last),
+        };
+        if status.members.contains(&caught_up) {
             return (cluster, leader, follower);
         }
-        assert!(Instant::now() < deadline, "the follower does not catch up: {status:?}");
-        sleep(Duration::from_millis(5)).await;
+        wait.sleep(format!("the follower does not catch up: {status:?}")).await;
     }
 }
 

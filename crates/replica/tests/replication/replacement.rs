@@ -11,6 +11,7 @@ use std::time::Duration;
 use tercet_machine::{RequestId, ShardId};
 use tercet_replica::MemberChange;
 use tercet_replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
+use tercet_wait::Wait;
 use tokio::time::{Instant, sleep};
 
 use crate::loopback::write;
@@ -34,10 +35,9 @@ enum Victim {
 }
 
 pub(crate) async fn change_members(cluster: &Cluster, change: MemberChange) {
-    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    let wait = Wait::up_to(CHANGE_TIMEOUT);
     while let Err(error) = cluster.change_member(change.clone()).await {
-        assert!(Instant::now() < deadline, "{change:?}: {error}");
-        sleep(Duration::from_millis(20)).await;
+        wait.sleep(format!("{change:?}: {error}")).await;
     }
 }
 

@@ -1,4 +1,4 @@
-//! A replica with a hanging, slow or nearly full disk steps aside, unless the others share its
+//! A replica with a hanging, slow or nearly full disk steps down, unless the others share its
 //! fault.
 
 use std::time::Duration;

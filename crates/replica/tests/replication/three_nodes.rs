@@ -171,7 +171,7 @@ async fn proposals_in_flight_share_entries_and_fsyncs() {
     let cluster = LoopbackCluster::start(1).await;
     let leader = cluster.leader(SHARD).await;
     cluster.propose(SHARD, &write(0, 0)).await.expect("the warm-up write is applied");
-    let (_, _, fsyncs_before) = cluster.nodes[&leader].replica.fsyncs();
+    let fsyncs_before = cluster.nodes[&leader].replica.fsyncs().count;
     let started = Instant::now();
     let clients = (0..CLIENTS).map(|client| {
         let shard = cluster.shard(leader, SHARD).clone();
@@ -185,7 +185,8 @@ async fn proposals_in_flight_share_entries_and_fsyncs() {
     for client in clients.collect::<Vec<_>>() {
         client.await.expect("the client does not panic");
     }
-    let (p50, p99, fsyncs) = cluster.nodes[&leader].replica.fsyncs();
+    let tercet_replica::FsyncSummary { p50_us: p50, p99_us: p99, count: fsyncs } =
+        cluster.nodes[&leader].replica.fsyncs();
     let commands = u64::from(CLIENTS) * WRITES_PER_CLIENT;
     let rate = commands * 1000
         / u64::try_from(started.elapsed().as_millis()).expect("the duration fits u64").max(1);

@@ -20,7 +20,7 @@ use super::socket::Backlog;
 pub(super) const SEGMENT_TIMEOUT: Duration = Duration::from_millis(200);
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_RETRANSMISSION_TIMEOUT: Duration = Duration::from_secs(120);
-/// Linux gives a connection up after this time without an acknowledgement.
+/// Linux aborts a connection after this time without an acknowledgement.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(924);
 /// Each packet takes a random time up to this, besides the latency of its link.
 const MAX_JITTER_US: u64 = 1_000;
@@ -54,7 +54,7 @@ pub enum Packets {
 /// What a fault does to a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkEffect {
-    /// It is lost in silence.
+    /// It is dropped silently.
     Drop,
     /// Its connection is refused or reset.
     Reject,
@@ -115,6 +115,7 @@ enum Fate {
 }
 
 impl NetworkState {
+    /// Decides what happens to one attempt to send a packet.
     fn fate(&mut self, route: Route, bytes: usize) -> Fate {
         for fault in self.faults.iter().filter(|fault| fault.affects(route, bytes)) {
             match fault.effect {
@@ -129,16 +130,20 @@ impl NetworkState {
         if self.unpowered_hosts.contains(&route.to.ip()) { Fate::Lost } else { Fate::Arrives }
     }
 
+    /// When a packet arrives that has passed its link: after the latency, and after the packets before it on
+    /// a throttled link.
     fn arrival(&mut self, route: Route, bytes: usize, sent_at: Instant) -> Instant {
         let latency = self.latencies.get(&route.link()).copied().unwrap_or_default();
         let jitter = Duration::from_micros(self.rng.random_range(1..=MAX_JITTER_US));
         let arrival = sent_at + latency + jitter;
+
         let mut faults = self.faults.iter().filter(|fault| fault.affects(route, bytes));
         let bytes_per_s = faults.find_map(|fault| match fault.effect {
             LinkEffect::Throttle(bytes_per_s) => Some(bytes_per_s),
             _ => None,
         });
         let Some(bytes_per_s) = bytes_per_s else { return arrival };
+
         let now = Instant::now();
         let busy_until = self.busy_until.entry(route.link()).or_insert(now);
         *busy_until = now.max(*busy_until) + Duration::from_secs(bytes as u64) / bytes_per_s;
@@ -196,8 +201,8 @@ impl Network {
         FIRST_CLIENT_PORT | state.connection_count
     }
 
-    /// Waits until a packet passes its link, which takes no time without a fault. It is first sent
-    /// again after `timeout`. Returns whether it had to be sent again.
+    /// Waits until a packet passes its link, which takes no time without a fault. The first
+    /// retransmission is after `timeout`. Returns whether there was one.
     pub(super) async fn pass(
         &self,
         route: Route,
@@ -227,6 +232,7 @@ impl Network {
     ) -> Result<(), ErrorKind> {
         let was_repeated = self.pass(route, bytes, timeout).await?;
         let sent_at = if was_repeated { Instant::now() } else { sent_at };
+
         let arrival = self.0.lock().arrival(route, bytes, sent_at);
         if arrival > Instant::now() {
             sleep_until(arrival).await;

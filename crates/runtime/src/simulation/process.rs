@@ -34,7 +34,7 @@ fn replace_current(process: Option<Process>) -> Option<Process> {
     CURRENT.replace(process)
 }
 
-/// Runs `work` as a part of the simulated hardware. What it allocates is the cost of no process.
+/// Runs `work` as a part of the simulated hardware. Its allocations are not attributed to any process.
 pub fn outside_process<T>(work: impl FnOnce() -> T) -> T {
     let caller = replace_current(None);
     let result = work();
@@ -179,6 +179,8 @@ impl Process {
         if state.has_ended {
             return task.abort();
         }
+
+        // Prune only when the list would have to grow, so that the average cost is constant.
         if state.tasks.len() == state.tasks.capacity() {
             state.tasks.retain(|task| !task.is_finished());
         }
@@ -190,6 +192,7 @@ impl Process {
         if state.has_ended {
             return socket.close();
         }
+
         if state.sockets.len() == state.sockets.capacity() {
             state.sockets.retain(|socket| socket.strong_count() > 0);
         }
@@ -221,16 +224,18 @@ impl Process {
         self.end(Endpoint::close);
     }
 
-    /// Ends the process and its host. Its peers notice only the silence.
+    /// Ends the process and its host. Its connections are not closed, so its peers can only time out.
     pub fn cut_power(&self) {
         self.host().network().set_powered(self.host().address(), false);
         self.end(Endpoint::lose);
     }
 
-    /// The tasks of libraries are not known here. They end when their sockets fail.
+    /// Aborts the tasks and ends the sockets. Tasks that libraries have started are not known here. They end
+    /// when their sockets fail.
     fn end(&self, end_socket: fn(&Endpoint)) {
         let ended = ProcessState { has_ended: true, ..ProcessState::default() };
         let state = std::mem::replace(&mut *self.0.state.lock(), ended);
+
         for socket in state.sockets.iter().filter_map(Weak::upgrade) {
             end_socket(&socket);
         }

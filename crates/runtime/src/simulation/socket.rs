@@ -22,7 +22,7 @@ use super::process::Process;
 
 /// A write waits while the peer has not read this much.
 const WINDOW_BYTES: usize = 4 * 1024 * 1024;
-/// A write takes at most this much. Other connections use the link between two segments.
+/// One write accepts at most this much. Other connections use the link between two segments.
 const MAX_SEGMENT_BYTES: usize = 16 * 1024;
 
 /// The connections that wait for a listener.
@@ -53,6 +53,7 @@ impl SimulatedListener {
         if network.backlog(address).is_some() {
             return Err(ErrorKind::AddrInUse.into());
         }
+
         let (sender, receiver) = mpsc::unbounded_channel();
         network.set_backlog(address, Backlog { process: process.clone(), connections: sender });
         Ok(Self { address, connections: Mutex::new(receiver) })
@@ -74,7 +75,7 @@ struct Segment {
     sent_at: Instant,
 }
 
-/// One end of a connection, as its host knows it.
+/// One end of a connection: the state that a kernel would keep.
 #[derive(Debug, Default)]
 pub(super) struct Endpoint(Mutex<EndpointState>);
 
@@ -115,12 +116,13 @@ impl Endpoint {
         wake(&mut state.writer);
     }
 
-    /// Takes bytes, or with `None` their end. Returns false if this end is closed.
+    /// Receives bytes, or with `None` the end of the stream. Returns false if this end is closed.
     fn receive(&self, bytes: Option<Bytes>) -> bool {
         let mut state = self.0.lock();
         if state.error.is_some() {
             return false;
         }
+
         state.has_peer_finished = bytes.is_none();
         state.received.extend(bytes);
         wake(&mut state.reader);
@@ -150,7 +152,7 @@ struct Pipe {
 }
 
 impl Pipe {
-    /// Carries what is written, and then its end.
+    /// Delivers each segment that is written, and then the end of the stream.
     async fn carry(self, mut segments: mpsc::UnboundedReceiver<Segment>) {
         loop {
             let segment = segments.recv().await;
@@ -171,6 +173,7 @@ impl Pipe {
         if self.sender.0.lock().is_lost {
             return Err(ErrorKind::ConnectionAborted);
         }
+
         let is_accepted = self.receiver.receive(bytes);
         // Without an acknowledgement nothing more is sent, and no reset arrives.
         self.network.pass(self.route.reversed(), 0, SEGMENT_TIMEOUT).await?;
@@ -199,6 +202,7 @@ impl SimulatedStream {
                 Err(error) => return Err(error.into()),
             }
         }
+
         let backlog = network.backlog(address).ok_or(ErrorKind::ConnectionRefused)?;
         let client = Arc::default();
         let server = Arc::default();
@@ -216,9 +220,11 @@ impl SimulatedStream {
             sender: Arc::clone(local),
             receiver: Arc::clone(peer),
         };
+
         // This is the work of the host, so it goes on while the process is paused or has ended.
         tokio::spawn(pipe.carry(segments));
         process.add_socket(local);
+
         Self {
             process: process.clone(),
             local: Arc::clone(local),
@@ -240,8 +246,12 @@ impl SimulatedStream {
         let mut state = self.local.0.lock();
         if state.received.is_empty() && !state.has_peer_finished {
             state.reader = Some(context.waker().clone());
-            return state.error.map_or(Poll::Pending, |error| Poll::Ready(Err(error.into())));
+            return match state.error {
+                Some(error) => Poll::Ready(Err(error.into())),
+                None => Poll::Pending,
+            };
         }
+
         let room = buffer.remaining();
         for bytes in &state.received {
             buffer.put_slice(&bytes[..bytes.len().min(buffer.remaining())]);
@@ -255,6 +265,7 @@ impl SimulatedStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let length = ready!(self.poll_peek(context, buffer))?;
+
         let mut state = self.local.0.lock();
         let mut left = length;
         while let Some(first) = state.received.front_mut() {
@@ -265,6 +276,7 @@ impl SimulatedStream {
             left -= first.len();
             state.received.pop_front();
         }
+
         self.peer.open_window(length);
         Poll::Ready(Ok(()))
     }
@@ -283,10 +295,12 @@ impl SimulatedStream {
             state.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
+
         let mut bytes = Vec::new();
         for slice in slices {
             bytes.extend_from_slice(&slice[..slice.len().min(MAX_SEGMENT_BYTES - bytes.len())]);
         }
+
         let length = bytes.len();
         if length > 0 {
             state.unread_bytes += length;

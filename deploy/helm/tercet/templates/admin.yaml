@@ -1,6 +1,6 @@
 {{- /*
 The admin pod creates the secrets inside the cluster. So no secret passes through Helm, and `helm template`
-and Argo CD work like `helm install`. See docs/decisions/helm-chart.md.
+and Argo CD work like `helm install`. See docs/decisions/operations.md.
 */}}
 {{- $name := printf "%s-admin" .Release.Name }}
 {{- $labels := include "tercet.adminLabels" . }}

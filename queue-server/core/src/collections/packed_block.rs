@@ -1,7 +1,7 @@
 //! A short sorted list of entries that consist of numbers: one block of a `packed_map`.
 //!
 //! The entries of a block are packed by *frame of reference*, as in column stores: each column has
-//! a base, and an entry holds only its distance from the base, in as few bits as the block needs. A
+//! a base, and an entry stores only its distance from the base, in as few bits as the block needs. A
 //! column that is equal in all entries takes no space.
 //!
 //! ```text
@@ -55,11 +55,12 @@ struct Column {
 impl Column {
     /// The narrowest column for `numbers`. It starts at `offset`, which is advanced.
     fn fit(numbers: impl Iterator<Item = u64>, offset: &mut u32) -> Self {
-        let widen = |(min, max): (u64, u64), number: u64| (min.min(number), max.max(number));
-        let (min, max) = numbers.fold((u64::MAX, 0), widen);
+        let (min, max) =
+            numbers.fold((u64::MAX, 0), |(min, max), number| (number.min(min), number.max(max)));
         let bits = u64::BITS - (max - min).leading_zeros();
         let column = Self { base: min, offset: *offset, bits };
         *offset += bits;
+
         // The spare range is split, so that both lower and higher numbers may fit later.
         let spare = column.mask() - (max - min);
         Self { base: min.saturating_sub(spare / 2), ..column }
@@ -69,7 +70,7 @@ impl Column {
         if self.bits == 0 { 0 } else { u64::MAX >> (u64::BITS - self.bits) }
     }
 
-    const fn holds(self, number: u64) -> bool {
+    const fn can_store(self, number: u64) -> bool {
         number >= self.base && number - self.base <= self.mask()
     }
 
@@ -106,21 +107,27 @@ impl<const K: usize, const V: usize> PackedEntries<K, V> {
         let values = std::array::from_fn(|at| {
             Column::fit(entries.iter().map(|(_, value)| value[at]), &mut bits)
         });
-        let (len, entry_bytes) = (entries.len(), bits.div_ceil(8) as usize);
+
+        let len = entries.len();
+        let entry_bytes = bits.div_ceil(8) as usize;
         let bytes = vec![0; len * entry_bytes + WORD_BYTES];
         let mut packed = Self { keys, values, len, entry_bytes, bytes };
-        entries.iter().enumerate().for_each(|(index, entry)| packed.write(index, entry));
+        for (index, entry) in entries.iter().enumerate() {
+            packed.write(index, entry);
+        }
         packed
     }
 
-    fn holds(&self, (key, value): &Entry<K, V>) -> bool {
-        (0..K).all(|at| self.keys[at].holds(key[at]))
-            && (0..V).all(|at| self.values[at].holds(value[at]))
+    /// Whether each number of an entry is within the range of its column.
+    fn can_store(&self, (key, value): &Entry<K, V>) -> bool {
+        (0..K).all(|at| self.keys[at].can_store(key[at]))
+            && (0..V).all(|at| self.values[at].can_store(value[at]))
     }
 
     fn read(&self, index: usize) -> Entry<K, V> {
         let bytes = &self.bytes[index * self.entry_bytes..];
-        let (mut key, mut value) = ([0; K], [0; V]);
+        let mut key = [0; K];
+        let mut value = [0; V];
         (0..K).for_each(|at| key[at] = self.keys[at].read(bytes));
         (0..V).for_each(|at| value[at] = self.values[at].read(bytes));
         (key, value)
@@ -142,15 +149,18 @@ impl<const K: usize, const V: usize> PackedEntries<K, V> {
 
     fn search(&self, key: &[u64; K]) -> Result<usize, usize> {
         // Leading columns in which all entries equal the key decide nothing.
-        let is_equal = |at: &usize| self.keys[*at].bits == 0 && self.keys[*at].base == key[*at];
-        let first = (0..K).take_while(is_equal).count();
+        let first = (0..K)
+            .take_while(|&at| self.keys[at].bits == 0 && self.keys[at].base == key[at])
+            .count();
         let Some(last) = self.len.checked_sub(1) else { return Err(0) };
+
         // Most maps grow at their end.
         let mut high = match self.compare(last, key, first) {
             Ordering::Less => return Err(self.len),
             Ordering::Equal => return Ok(last),
             Ordering::Greater => last,
         };
+
         let mut low = 0;
         while low < high {
             let middle = low.midpoint(high);
@@ -164,12 +174,14 @@ impl<const K: usize, const V: usize> PackedEntries<K, V> {
     }
 
     fn insert(&mut self, index: usize, entry: &Entry<K, V>) {
-        let (start, end) = (index * self.entry_bytes, self.len * self.entry_bytes);
         // A vector that doubles would leave a quarter of the memory unused. This one grows by the
         // steps of the allocator, which has four sizes between two powers of two.
         let size = self.bytes.len() + self.entry_bytes;
         let capacity = size.next_multiple_of(size.next_power_of_two() / 8);
         self.bytes.reserve_exact(capacity - self.bytes.len());
+
+        let start = index * self.entry_bytes;
+        let end = self.len * self.entry_bytes;
         self.bytes.resize(size, 0);
         self.bytes.copy_within(start..end, start + self.entry_bytes);
         self.len += 1;
@@ -227,14 +239,15 @@ impl<const K: usize, const V: usize> Block<K, V> {
     /// A lower and an upper bound for each number of the values.
     pub(crate) fn value_bounds(&self) -> ([u64; V], [u64; V]) {
         let Self::Packed(packed) = self else { return ([0; V], [u64::MAX; V]) };
-        let highest = |column: Column| column.base.saturating_add(column.mask());
-        (packed.values.map(|column| column.base), packed.values.map(highest))
+        let lowest = packed.values.map(|column| column.base);
+        let highest = packed.values.map(|column| column.base.saturating_add(column.mask()));
+        (lowest, highest)
     }
 
     pub(crate) fn set(&mut self, index: usize, entry: Entry<K, V>) {
         match self {
             Self::Plain(entries) => entries[index] = entry,
-            Self::Packed(packed) if packed.holds(&entry) => packed.write(index, &entry),
+            Self::Packed(packed) if packed.can_store(&entry) => packed.write(index, &entry),
             Self::Packed(_) => self.repack(|entries| entries[index] = entry),
         }
     }
@@ -243,10 +256,12 @@ impl<const K: usize, const V: usize> Block<K, V> {
         match self {
             Self::Plain(entries) if entries.len() < MAX_PLAIN_ENTRIES => {
                 // Most maps of a queue never have a second entry.
-                entries.reserve_exact(usize::from(entries.is_empty()));
+                if entries.is_empty() {
+                    entries.reserve_exact(1);
+                }
                 entries.insert(index, entry);
             }
-            Self::Packed(packed) if packed.holds(&entry) => packed.insert(index, &entry),
+            Self::Packed(packed) if packed.can_store(&entry) => packed.insert(index, &entry),
             _ => self.repack(|entries| entries.insert(index, entry)),
         }
     }

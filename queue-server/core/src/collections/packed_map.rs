@@ -14,7 +14,7 @@ use crate::collections::packed_block::{Block, Entry, MAX_PLAIN_ENTRIES};
 
 /// A larger block is split.
 const MAX_BLOCK_ENTRIES: usize = 256;
-/// A smaller block is merged with a neighbour that has room.
+/// A smaller block is merged with a neighbour, if both fit into one block.
 const MIN_BLOCK_ENTRIES: usize = MAX_BLOCK_ENTRIES / 3;
 
 /// A map from `K` numbers to `V` numbers. Maps with the same entries are equal.
@@ -45,7 +45,9 @@ impl<const K: usize, const V: usize> PackedMap<K, V> {
 
     pub(crate) fn get(&self, key: [u64; K]) -> Option<[u64; V]> {
         let (_, block) = self.block_of(&key);
-        block.search(&key).ok().map(|index| block.get(index).1)
+        let index = block.search(&key).ok()?;
+        let (_, value) = block.get(index);
+        Some(value)
     }
 
     /// The entry with the lowest key.
@@ -78,10 +80,12 @@ impl<const K: usize, const V: usize> PackedMap<K, V> {
                 // Most callers stop within a block, so the later ones are looked up only now.
                 let later =
                     later_blocks.get_or_insert_with(|| self.rest.range((Excluded(key), Unbounded)));
-                (block, index) = (later.next()?.1, 0);
+                (_, block) = later.next()?;
+                index = 0;
             }
+
             let entry = block.get(index);
-            index = index.saturating_add(1);
+            index.increase(1);
             Some(entry)
         })
     }
@@ -93,7 +97,9 @@ impl<const K: usize, const V: usize> PackedMap<K, V> {
         may_match: impl Fn(([u64; V], [u64; V])) -> bool,
     ) -> impl Iterator<Item = Entry<K, V>> {
         let blocks = std::iter::once(&self.first).chain(self.rest.values());
-        blocks.filter(move |block| may_match(block.value_bounds())).flat_map(|all| all.iter_from(0))
+        blocks
+            .filter(move |block| may_match(block.value_bounds()))
+            .flat_map(|block| block.iter_from(0))
     }
 
     /// Adds an entry, or replaces its value.
@@ -103,21 +109,30 @@ impl<const K: usize, const V: usize> PackedMap<K, V> {
             Ok(index) => return block.set(index, (key, value)),
             Err(index) => index,
         };
+
         if block.len() < MAX_BLOCK_ENTRIES {
             block.insert(index, (key, value));
         } else if index == block.len() && self.iter_from(key).next().is_none() {
             // Ascending keys leave full blocks behind.
             self.rest.insert(key, Block::Plain(vec![(key, value)]));
         } else {
-            let mut upper = Vec::new();
-            self.block_of_mut(&key).repack(|entries| {
-                entries.insert(index, (key, value));
-                upper = entries.split_off(MAX_BLOCK_ENTRIES / 2);
-            });
-            let upper = Block::pack(&upper);
-            self.rest.insert(upper.get(0).0, upper);
+            self.insert_and_split(index, key, value);
         }
-        self.len = self.len.saturating_add(1);
+
+        self.len.increase(1);
+    }
+
+    /// Inserts an entry at `index` of its block, which is full, and moves the upper half to a new block.
+    fn insert_and_split(&mut self, index: usize, key: [u64; K], value: [u64; V]) {
+        let mut upper = Vec::new();
+        self.block_of_mut(&key).repack(|entries| {
+            entries.insert(index, (key, value));
+            upper = entries.split_off(MAX_BLOCK_ENTRIES / 2);
+        });
+
+        let upper = Block::pack(&upper);
+        let (lowest_key, _) = upper.get(0);
+        self.rest.insert(lowest_key, upper);
     }
 
     /// Removes an entry, if it exists.
@@ -127,27 +142,22 @@ impl<const K: usize, const V: usize> PackedMap<K, V> {
         block.remove(index);
         let is_small = block.len() < MIN_BLOCK_ENTRIES;
         self.len.decrease(1);
+
         if is_small {
             self.merge_block_of(&key);
         }
+
         let is_packed = matches!(self.first, Block::Packed(_));
         if is_packed && self.rest.is_empty() && self.len <= MAX_PLAIN_ENTRIES / 2 {
             self.first = Block::Plain(self.first.iter_from(0).collect());
         }
     }
 
-    /// Merges the block of `key` with a neighbour that has room for its entries.
+    /// Merges the block of `key` with a neighbour, if both fit into one block.
     fn merge_block_of(&mut self, key: &[u64; K]) {
-        let (id, block) = self.block_of(key);
-        let has_room =
-            |other: &Block<K, V>| block.len().saturating_add(other.len()) <= MAX_BLOCK_ENTRIES;
-        let upper_id = if self.block_before(id).is_some_and(|(_, before)| has_room(before)) {
-            id
-        } else {
-            let after = self.rest.range((Excluded(*key), Unbounded)).next();
-            after.filter(|(_, after)| has_room(after)).map(|(id, _)| *id)
-        };
-        let Some((id, upper)) = upper_id.and_then(|id| self.rest.remove_entry(&id)) else { return };
+        let Some(upper_id) = self.upper_block_to_merge(key) else { return };
+        let Some((id, upper)) = self.rest.remove_entry(&upper_id) else { return };
+
         let lower = self.block_of_mut(&id);
         if lower.len() == 0 {
             *lower = upper;
@@ -156,15 +166,36 @@ impl<const K: usize, const V: usize> PackedMap<K, V> {
         }
     }
 
+    /// The upper one of two blocks that can be merged: the block of `key` and the one before it, or else
+    /// the one after it.
+    fn upper_block_to_merge(&self, key: &[u64; K]) -> Option<[u64; K]> {
+        let (id, block) = self.block_of(key);
+        if let Some((_, before)) = self.block_before(id)
+            && block.len().plus(before.len()) <= MAX_BLOCK_ENTRIES
+        {
+            return id;
+        }
+
+        let (after_id, after) = self.rest.range((Excluded(*key), Unbounded)).next()?;
+        if block.len().plus(after.len()) <= MAX_BLOCK_ENTRIES { Some(*after_id) } else { None }
+    }
+
     /// The block to which `key` belongs.
     fn block_of(&self, key: &[u64; K]) -> (BlockId<K>, &Block<K, V>) {
         // Most keys are at one of the two ends.
         if self.is_in_first_block(key) {
             return (None, &self.first);
         }
-        let last = self.rest.last_key_value().filter(|(id, _)| *id <= key);
-        let later = last.or_else(|| self.rest.range::<[u64; K], _>(..=key).next_back());
-        later.map_or((None, &self.first), |(id, block)| (Some(*id), block))
+        if let Some((id, last)) = self.rest.last_key_value()
+            && id <= key
+        {
+            return (Some(*id), last);
+        }
+
+        match self.rest.range::<[u64; K], _>(..=key).next_back() {
+            Some((id, block)) => (Some(*id), block),
+            None => (None, &self.first),
+        }
     }
 
     fn block_of_mut(&mut self, key: &[u64; K]) -> &mut Block<K, V> {
@@ -183,8 +214,10 @@ impl<const K: usize, const V: usize> PackedMap<K, V> {
     }
 
     fn block_before(&self, id: BlockId<K>) -> Option<(BlockId<K>, &Block<K, V>)> {
-        let before = self.rest.range(..id?).next_back();
-        Some(before.map_or((None, &self.first), |(id, block)| (Some(*id), block)))
+        match self.rest.range(..id?).next_back() {
+            Some((id, block)) => Some((Some(*id), block)),
+            None => Some((None, &self.first)),
+        }
     }
 }
 
@@ -206,18 +239,26 @@ impl<const K: usize> PackedSet<K> {
     pub(crate) fn both_ends_up_to(&self, last: [u64; K], count: usize) -> Vec<[u64; K]> {
         let keys = self.iter().map(|(key, [])| key).take_while(|key| *key <= last);
         let lowest: Vec<[u64; K]> = keys.take(count.div_ceil(2)).collect();
+
         let highest = std::iter::successors(self.last_up_to(last), |(key, [])| {
             self.last_up_to(predecessor(*key)?)
         });
         let highest = highest.map(|(key, [])| key).take_while(|key| Some(key) > lowest.last());
+
         highest.take(count / 2).chain(lowest.iter().rev().copied()).collect()
     }
 
     /// Replaces the key `before` by the key `after`. `None` is no key.
     pub(crate) fn replace(&mut self, before: Option<[u64; K]>, after: Option<[u64; K]>) {
-        if before != after {
-            before.into_iter().for_each(|key| self.remove(key));
-            after.into_iter().for_each(|key| self.insert(key, []));
+        if before == after {
+            return;
+        }
+
+        if let Some(key) = before {
+            self.remove(key);
+        }
+        if let Some(key) = after {
+            self.insert(key, []);
         }
     }
 }

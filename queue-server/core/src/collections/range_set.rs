@@ -15,9 +15,9 @@ pub(crate) struct RangeSet {
 }
 
 /// The start and the exclusive end of a stored range.
-const fn to_range((start, [len]): ([u64; 2], [u64; 1])) -> (u64, u64) {
+fn to_range((start, [len]): ([u64; 2], [u64; 1])) -> (u64, u64) {
     let start = join_position(start);
-    (start, start.saturating_add(len))
+    (start, start.plus(len))
 }
 
 impl RangeSet {
@@ -35,6 +35,11 @@ impl RangeSet {
         self.last_starting_by(number).is_some_and(|(_, end)| number < end)
     }
 
+    /// All numbers, in order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = u64> {
+        self.within(0, u64::MAX).flat_map(|(start, end)| start..end)
+    }
+
     /// The last range that starts at `number` or before.
     fn last_starting_by(&self, number: u64) -> Option<(u64, u64)> {
         self.ranges.last_up_to(split_position(number)).map(to_range)
@@ -46,12 +51,13 @@ impl RangeSet {
     }
 
     fn put(&mut self, start: u64, end: u64) {
-        self.ranges.insert(split_position(start), [end.saturating_sub(start)]);
+        self.ranges.insert(split_position(start), [end.minus(start)]);
     }
 
     /// Adds or removes a number, if `was_member` and `is_member` differ.
     pub(crate) fn update(&mut self, number: u32, was_member: bool, is_member: bool) {
-        let (start, end) = (u64::from(number), u64::from(number).saturating_add(1));
+        let start = u64::from(number);
+        let end = start.plus(1);
         match (was_member, is_member) {
             (false, true) => self.insert(start, end),
             (true, false) => self.cut(start, end),
@@ -61,29 +67,36 @@ impl RangeSet {
 
     /// Adds `start..end`. None of it may be in the set.
     pub(crate) fn insert(&mut self, start: u64, end: u64) {
-        let (preceding, following) =
-            (self.last_starting_by(start), self.starting_from(start).next());
+        let preceding = self.last_starting_by(start);
+        let following = self.starting_from(start).next();
         let is_free = preceding.is_none_or(|(_, other_end)| other_end <= start)
             && following.is_none_or(|(other_start, _)| end <= other_start);
         assert!(start < end && is_free, "a number is inserted twice");
-        self.len = self.len.saturating_add(end.saturating_sub(start));
-        let start = preceding
-            .filter(|(_, other_end)| *other_end == start)
-            .map_or(start, |(other_start, _)| other_start);
-        let end = match following.filter(|(other_start, _)| *other_start == end) {
-            Some((other_start, other_end)) => {
-                self.ranges.remove(split_position(other_start));
-                other_end
-            }
-            None => end,
-        };
-        self.put(start, end);
+        self.len.increase(end.minus(start));
+
+        // Adjacent ranges are merged.
+        let mut merged_start = start;
+        let mut merged_end = end;
+        if let Some((other_start, other_end)) = preceding
+            && other_end == start
+        {
+            merged_start = other_start;
+        }
+        if let Some((other_start, other_end)) = following
+            && other_start == end
+        {
+            self.ranges.remove(split_position(other_start));
+            merged_end = other_end;
+        }
+        self.put(merged_start, merged_end);
     }
 
     /// The first range that ends after `floor`, clipped to start at `floor` or later.
     fn range_from(&self, floor: u64) -> Option<(u64, u64)> {
-        let containing = self.last_starting_by(floor).filter(|(_, end)| floor < *end);
-        containing.map(|(_, end)| (floor, end)).or_else(|| self.starting_from(floor).next())
+        match self.last_starting_by(floor) {
+            Some((_, end)) if floor < end => Some((floor, end)),
+            _ => self.starting_from(floor).next(),
+        }
     }
 
     /// The first number that is not less than `floor`.
@@ -93,13 +106,18 @@ impl RangeSet {
 
     /// The first number from `floor` on that is not in the set.
     pub(crate) fn first_gap(&self, floor: u64) -> u64 {
-        self.range_from(floor).filter(|(start, _)| *start == floor).map_or(floor, |(_, end)| end)
+        match self.range_from(floor) {
+            Some((start, end)) if start == floor => end,
+            _ => floor,
+        }
     }
 
     /// The ranges within `from..to`, clipped to it.
     pub(crate) fn within(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> {
-        let containing = self.last_starting_by(from).filter(|(_, end)| from < to.min(*end));
-        let containing = containing.map(|(_, end)| (from, end));
+        let containing = match self.last_starting_by(from) {
+            Some((_, end)) if from < to.min(end) => Some((from, end)),
+            _ => None,
+        };
         let following =
             self.starting_from(from.saturating_add(1)).take_while(move |(start, _)| *start < to);
         containing.into_iter().chain(following).map(move |(start, end)| (start, end.min(to)))
@@ -107,12 +125,11 @@ impl RangeSet {
 
     /// How many numbers are within `from..to`.
     pub(crate) fn count_within(&self, from: u64, to: u64) -> u64 {
-        self.within(from, to)
-            .fold(0, |count, (start, end)| count.saturating_add(end.saturating_sub(start)))
+        self.within(from, to).map(|(start, end)| end.minus(start)).sum()
     }
 
     /// The first `count` numbers within `from..to`, in order.
-    pub(crate) fn list(&self, (from, to): (u64, u64), count: usize) -> Vec<u64> {
+    pub(crate) fn list(&self, from: u64, to: u64, count: usize) -> Vec<u64> {
         self.within(from, to).flat_map(|(start, end)| start..end).take(count).collect()
     }
 
@@ -120,11 +137,12 @@ impl RangeSet {
     pub(crate) fn take(&mut self, floor: u64, ceiling: u64, count: usize) -> Vec<u64> {
         let mut numbers = Vec::new();
         while numbers.len() < count {
-            let Some((start, end)) = self.range_from(floor).filter(|(start, _)| *start < ceiling)
-            else {
+            let Some((start, end)) = self.range_from(floor) else { break };
+            if start >= ceiling {
                 break;
-            };
-            let remaining = u64::try_from(count.saturating_sub(numbers.len())).unwrap_or(u64::MAX);
+            }
+
+            let remaining = u64::try_from(count.minus(numbers.len())).unwrap_or(u64::MAX);
             let end = end.min(ceiling).min(start.saturating_add(remaining));
             self.cut(start, end);
             numbers.extend(start..end);
@@ -144,12 +162,13 @@ impl RangeSet {
     /// The last number less than `ceiling`.
     pub(crate) fn last_below(&self, ceiling: u64) -> Option<u64> {
         let (_, end) = self.last_starting_by(ceiling.checked_sub(1)?)?;
-        Some(end.min(ceiling).saturating_sub(1))
+        Some(end.min(ceiling).minus(1))
     }
 
     /// Removes `start..end`, which must lie within one range.
     fn cut(&mut self, start: u64, end: u64) {
         let Some((range_start, range_end)) = self.last_starting_by(start) else { return };
+
         if range_start < start {
             self.put(range_start, start);
         } else {
@@ -158,7 +177,8 @@ impl RangeSet {
         if end < range_end {
             self.put(end, range_end);
         }
-        self.len.decrease(end.saturating_sub(start));
+
+        self.len.decrease(end.minus(start));
     }
 }
 
@@ -195,7 +215,7 @@ mod tests {
         set.insert(1, 5);
         set.insert(7, 9);
         assert_eq!(set.take_ranges(3, 8), [(3, 5), (7, 8)]);
-        assert_eq!((set.list((0, 9), 9), set.len()), (vec![1, 2, 8], 3));
+        assert_eq!((set.list(0, 9, 9), set.len()), (vec![1, 2, 8], 3));
         let last: Vec<_> =
             [1, 2, 3, 8, 9].into_iter().map(|ceiling| set.last_below(ceiling)).collect();
         assert_eq!(last, [None, Some(1), Some(2), Some(2), Some(8)]);
@@ -211,9 +231,9 @@ mod tests {
         assert_eq!(set.first_from(from), expected.first().copied());
         assert_eq!(set.contains(from), model.contains(&from));
         assert_eq!(Some(set.first_gap(from)), (from..).find(|number| !model.contains(number)));
-        assert_eq!(set.list((from, u64::MAX), 100), expected);
+        assert_eq!(set.list(from, u64::MAX, 100), expected);
         assert_eq!(
-            set.list((from, u64::MAX), 3),
+            set.list(from, u64::MAX, 3),
             expected.iter().copied().take(3).collect::<Vec<_>>()
         );
         let within = model.iter().filter(|number| **number >= from && **number < to).count();

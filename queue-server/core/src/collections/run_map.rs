@@ -7,10 +7,11 @@
 //! Invariant: runs that continue each other are merged, so maps with the same contents compare
 //! equal.
 
+use tercet_machine::Count as _;
+
 use crate::collections::packed_map::PackedMap;
 use crate::model::ids::MessageId;
-use crate::model::position::join_position;
-use crate::model::position::split_position;
+use crate::model::position::{join_position, split_position};
 
 /// Consecutive positions with consecutive ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,8 +46,10 @@ impl RunMap {
 
     /// The runs that overlap `from..to`.
     fn overlapping(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, MessageRun)> {
-        let contains = |(first, run): &(u64, MessageRun)| from < first.saturating_add(run.count);
-        let start = self.last_starting_by(from).filter(contains).map_or(from, |(first, _)| first);
+        let start = match self.last_starting_by(from) {
+            Some((first, run)) if from < first.plus(run.count) => first,
+            _ => from,
+        };
         let runs = self.runs.iter_from(split_position(start)).map(to_run);
         runs.take_while(move |(first, _)| from.max(*first) < to)
     }
@@ -59,10 +62,10 @@ impl RunMap {
     /// ensure that no existing run continues it.
     pub(crate) fn push(&mut self, seq: u64, run: MessageRun) {
         if let Some((previous_start, previous)) = self.last_starting_by(seq) {
-            let end = previous_start.saturating_add(previous.count);
+            let end = previous_start.plus(previous.count);
             assert!(end <= seq, "a position is used twice");
             if end == seq && previous.id.plus(previous.count) == run.id {
-                let count = previous.count.saturating_add(run.count);
+                let count = previous.count.plus(run.count);
                 return self.put(previous_start, MessageRun { count, ..previous });
             }
         }
@@ -77,28 +80,31 @@ impl RunMap {
     /// The id at `seq`, and the rest of its run.
     pub(crate) fn run_from(&self, seq: u64) -> Option<MessageRun> {
         let (first, run) = self.last_starting_by(seq)?;
-        let steps = seq.saturating_sub(first);
-        (steps < run.count)
-            .then(|| MessageRun { id: run.id.plus(steps), count: run.count.saturating_sub(steps) })
+        let steps = seq.minus(first);
+        if steps >= run.count {
+            return None;
+        }
+        Some(MessageRun { id: run.id.plus(steps), count: run.count.minus(steps) })
     }
 
-    /// The positions of `id`. Reads the runs of all blocks whose ids are around it.
+    /// The positions of `id`. Scans all blocks whose range of ids may contain it.
     pub(crate) fn positions_of(&self, id: MessageId) -> impl Iterator<Item = u64> {
         let runs = self.runs.iter_where(move |([min_id, _], [max_id, max_count])| {
             (min_id..=max_id.saturating_add(max_count)).contains(&id.0)
         });
         runs.map(to_run).filter_map(move |(first, run)| {
-            let steps = id.0.checked_sub(run.id.0).filter(|steps| *steps < run.count)?;
-            Some(first.saturating_add(steps))
+            let steps = id.0.checked_sub(run.id.0)?;
+            if steps < run.count { Some(first.plus(steps)) } else { None }
         })
     }
 
     /// The runs within `from..to`, clipped to it.
     pub(crate) fn within(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, MessageRun)> {
         self.overlapping(from, to).map(move |(first, run)| {
-            let (begin, end) = (first.max(from), first.saturating_add(run.count).min(to));
-            let id = run.id.plus(begin.saturating_sub(first));
-            (begin, MessageRun { id, count: end.saturating_sub(begin) })
+            let begin = first.max(from);
+            let end = first.plus(run.count).min(to);
+            let id = run.id.plus(begin.minus(first));
+            (begin, MessageRun { id, count: end.minus(begin) })
         })
     }
 
@@ -106,21 +112,24 @@ impl RunMap {
     pub(crate) fn first_and_last(&self, from: u64, to: u64) -> Option<(u64, u64)> {
         let (first, _) = self.within(from, to).next()?;
         let (last_run_start, run) = self.last_starting_by(to.checked_sub(1)?)?;
-        Some((first, last_run_start.saturating_add(run.count).min(to).saturating_sub(1)))
+        let end = last_run_start.plus(run.count).min(to);
+        Some((first, end.minus(1)))
     }
 
     /// Removes `from..to`.
     pub(crate) fn remove_range(&mut self, from: u64, to: u64) {
         let overlapping: Vec<(u64, MessageRun)> = self.overlapping(from, to).collect();
         for (first, run) in overlapping {
-            let end = first.saturating_add(run.count);
+            let end = first.plus(run.count);
             self.runs.remove(split_position(first));
+
+            // What lies outside of `from..to` stays.
             if first < from {
-                self.put(first, MessageRun { id: run.id, count: from.saturating_sub(first) });
+                self.put(first, MessageRun { id: run.id, count: from.minus(first) });
             }
             if to < end {
-                let id = run.id.plus(to.saturating_sub(first));
-                self.put(to, MessageRun { id, count: end.saturating_sub(to) });
+                let id = run.id.plus(to.minus(first));
+                self.put(to, MessageRun { id, count: end.minus(to) });
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Timers by lane, so that lanes take turns when more of them are due than one tick can end.
 //!
 //! Oldest first would let one tenant's burst delay all later timers. So each lane gets a share of a
-//! tick. If too many lanes are due for that, half of the places go to those that became due last:
+//! tick. If too many lanes are due for that, half of those chosen are the ones that became due last:
 //! they are the ones without a backlog. Source: the new flows of FQ-CoDel (RFC 8290).
 
 use tercet_machine::{Count as _, TimestampMs};
@@ -61,7 +61,8 @@ impl TimerIndex {
 
     /// The distinct timers of a lane, earliest first.
     pub(crate) fn of_lane(&self, lane: u32) -> impl Iterator<Item = Timer> {
-        self.iter_from(Timer { lane, ..Timer::default() }).take_while(move |it| it.lane == lane)
+        self.iter_from(Timer { lane, ..Timer::default() })
+            .take_while(move |timer| timer.lane == lane)
     }
 
     /// The lanes with timers, the one with the earliest timer first.
@@ -75,12 +76,15 @@ impl TimerIndex {
         due.into_iter().map(|[_, lane]| narrow(lane)).collect()
     }
 
+    /// Adds a timer `count` times. The sums saturate, because `count` may come from a damaged row.
     pub(crate) fn add(&mut self, timer: Timer, count: u64) {
         let before = self.lane_key(timer.lane);
         self.counts.insert(timer.to_columns(), [self.count_of(timer).saturating_add(count)]);
         self.len = self.len.saturating_add(count);
+
         let key = [timer.due.0, timer.lane.into()];
-        self.lanes_by_due.replace(before, Some(before.map_or(key, |before| before.min(key))));
+        let earliest = before.map_or(key, |before| before.min(key));
+        self.lanes_by_due.replace(before, Some(earliest));
     }
 
     /// Removes a timer once, if it is in the set.
@@ -88,13 +92,16 @@ impl TimerIndex {
         let Some(left) = self.count_of(timer).checked_sub(1) else { return };
         self.len.decrease(1);
         if left > 0 {
-            return self.counts.insert(timer.to_columns(), [left]);
+            self.counts.insert(timer.to_columns(), [left]);
+            return;
         }
+
         let before = self.lane_key(timer.lane);
         self.counts.remove(timer.to_columns());
         self.lanes_by_due.replace(before, self.lane_key(timer.lane));
     }
 
+    /// The key of a lane in `lanes_by_due`, if it has timers.
     fn lane_key(&self, lane: u32) -> Option<[u64; 2]> {
         self.of_lane(lane).next().map(|first| [first.due.0, lane.into()])
     }

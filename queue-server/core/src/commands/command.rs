@@ -6,7 +6,7 @@
 //! variants of [`crate::Refusal`] that a command can return.
 
 use bytes::Bytes;
-use tercet_machine::{ShardId, Tagged, TimestampMs};
+use tercet_machine::{Count as _, ShardId, Tagged, TimestampMs};
 
 use crate::commands::due_work::DueWork;
 use crate::commands::message_change::MessageChange;
@@ -34,10 +34,13 @@ pub enum Command {
     #[bilrost(tag(1), message)]
     CreateQueue {
         /// Its name.
+        #[bilrost(1)]
         name: String,
         /// Its attributes.
+        #[bilrost(2)]
         attributes: Attributes,
         /// The fencing token from the directory, see [`crate::Assignment`].
+        #[bilrost(3)]
         token: u64,
     },
     /// Changes attributes of a queue. Reply: `Done`. Leases keep their deadlines.
@@ -51,8 +54,10 @@ pub enum Command {
     #[bilrost(tag(2), message)]
     SetQueueAttributes {
         /// The queue's name.
+        #[bilrost(1)]
         name: String,
         /// The changes.
+        #[bilrost(2)]
         changes: AttributeChanges,
     },
     /// Deletes a queue with all its messages. Reply: `Done`. Rows and bodies are erased by later
@@ -62,6 +67,7 @@ pub enum Command {
     #[bilrost(tag(3), message)]
     DeleteQueue {
         /// The queue's name.
+        #[bilrost(1)]
         name: String,
     },
     /// Sends messages to a queue, all or none. Duplicates get the ids of the messages that they
@@ -74,13 +80,15 @@ pub enum Command {
     #[bilrost(tag(4), message)]
     Send {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The messages in order.
+        #[bilrost(2)]
         messages: Vec<NewMessage>,
     },
     /// Takes leases on ready messages: highest priority first, then round-robin over tenants, then
     /// round-robin over each tenant's message groups. Reply: `Received`, or `Empty` if none is
-    /// ready. A message that was received as often as the dead-letter policy allows is passed over,
+    /// ready. A message that was received as often as the dead-letter policy allows is skipped,
     /// and the next tick moves it.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`, `LeaseOutOfRange`, `TooManyLeased`,
@@ -88,11 +96,14 @@ pub enum Command {
     #[bilrost(tag(5), message)]
     Receive {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// Maximum number of messages to return.
+        #[bilrost(2)]
         count: u32,
         /// Duration of the leases. The default is the queue's visibility timeout. With 0, the
         /// messages count as received, but stay visible. Units: milliseconds.
+        #[bilrost(3)]
         lease_ms: Option<u64>,
     },
     /// Drops all messages, including the acked ones that are kept for a rewind, and forgets the
@@ -102,6 +113,7 @@ pub enum Command {
     #[bilrost(tag(9), message)]
     Purge {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
     },
     /// Does the work that depends on time, such as ending expired leases. The leader proposes it.
@@ -111,6 +123,7 @@ pub enum Command {
     #[bilrost(tag(10), message)]
     Tick {
         /// The items.
+        #[bilrost(1)]
         items: Vec<DueWork>,
     },
     /// Makes acked messages visible again, in their old order and without their delivery attempts.
@@ -120,12 +133,15 @@ pub enum Command {
     #[bilrost(tag(11), message)]
     Rewind {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// Messages that were enqueued at this time or later are restored.
+        #[bilrost(2)]
         to: TimestampMs,
         /// The position of the first message to restore in each lane (an ordered list of messages
         /// within the queue), from [`crate::QueueMachine::rewind_positions`]. Empty if there is
         /// nothing to restore.
+        #[bilrost(3)]
         positions: Vec<u64>,
     },
     /// Commits half messages, or rolls them back. Reply: `Settled`, with success, `DecisionUnknown`,
@@ -136,10 +152,13 @@ pub enum Command {
     #[bilrost(tag(12), message)]
     Confirm {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The half messages.
+        #[bilrost(2)]
         ids: Vec<MessageId>,
         /// True commits the messages, and false rolls them back.
+        #[bilrost(3)]
         is_commit: bool,
     },
     /// Returns the undecided half messages that are due to be checked with their producers, and
@@ -149,8 +168,10 @@ pub enum Command {
     #[bilrost(tag(13), message)]
     TakeTransactionChecks {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// Maximum number of checks to return.
+        #[bilrost(2)]
         count: u32,
     },
     /// Starts to migrate a queue to another shard while it is used. Reply: `Done`.
@@ -161,8 +182,10 @@ pub enum Command {
     #[bilrost(tag(14), message)]
     MigrateQueue {
         /// The queue's name.
+        #[bilrost(1)]
         name: String,
         /// The target shard.
+        #[bilrost(2)]
         to: ShardId,
     },
     /// Cancels a migration before its cutover, the point at which the target takes over the queue.
@@ -172,6 +195,7 @@ pub enum Command {
     #[bilrost(tag(15), message)]
     CancelMigration {
         /// The queue's name.
+        #[bilrost(1)]
         name: String,
     },
     /// As `Send`, unless the queue remembers a send with this key: then the original reply is
@@ -182,10 +206,13 @@ pub enum Command {
     #[bilrost(tag(17), message)]
     SendWithKey {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The idempotency key.
+        #[bilrost(2)]
         key: IdempotencyKey,
         /// The messages in order.
+        #[bilrost(3)]
         messages: Vec<NewMessage>,
     },
     /// As `Receive`, unless the queue remembers a receive with this key, and its first leases are
@@ -195,12 +222,16 @@ pub enum Command {
     #[bilrost(tag(18), message)]
     ReceiveWithKey {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The idempotency key.
+        #[bilrost(2)]
         key: IdempotencyKey,
         /// Maximum number of messages to return.
+        #[bilrost(3)]
         count: u32,
         /// As for `Receive`.
+        #[bilrost(4)]
         lease_ms: Option<u64>,
     },
     /// Ends or changes leases. Reply: `Settled`, or `Extended` if an action is `Extend`. Each
@@ -213,9 +244,10 @@ pub enum Command {
     #[bilrost(tag(19), message)]
     Settle {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The deliveries, and what to do with each.
-        #[bilrost(encoding(Runs))]
+        #[bilrost(tag(2), encoding(Runs))]
         settlements: Vec<Settlement>,
     },
     /// A command for topics or redrives.
@@ -230,8 +262,10 @@ pub enum Command {
     #[bilrost(tag(22), message)]
     ChangeMessage {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The message, and what to do with it.
+        #[bilrost(2)]
         change: MessageChange,
     },
     /// Adds a schedule, or replaces the one with its name. The next due time stays if the expression
@@ -242,8 +276,10 @@ pub enum Command {
     #[bilrost(tag(23), message)]
     PutSchedule {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The schedule, with its first due time.
+        #[bilrost(2)]
         schedule: Schedule,
     },
     /// Deletes a schedule. Reply: `Done`.
@@ -252,8 +288,10 @@ pub enum Command {
     #[bilrost(tag(24), message)]
     DeleteSchedule {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The schedule's name.
+        #[bilrost(2)]
         name: String,
     },
     /// Sends the message of a schedule that is due, and stores its next due time. Reply: `Sent`.
@@ -262,8 +300,10 @@ pub enum Command {
     #[bilrost(tag(25), message)]
     RunSchedule {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The schedule and its message.
+        #[bilrost(2)]
         run: ScheduleRun,
     },
     /// Makes a schedule send nothing. Reply: `Done`.
@@ -272,8 +312,10 @@ pub enum Command {
     #[bilrost(tag(26), message)]
     PauseSchedule {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The schedule's name.
+        #[bilrost(2)]
         name: String,
     },
     /// Ends the pause of a schedule, if it has one. Reply: `Done`.
@@ -282,16 +324,20 @@ pub enum Command {
     #[bilrost(tag(27), message)]
     ResumeSchedule {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The schedule's name.
+        #[bilrost(2)]
         name: String,
         /// The [`Schedule::revision`] that the leader has read.
+        #[bilrost(3)]
         revision: u64,
         /// Its first due time from now on. Those during the pause are skipped.
+        #[bilrost(4)]
         next: Option<TimestampMs>,
     },
     /// Applies sends, receives or settlements for one queue in order, as if each were a command of its
-    /// own. Reply: `Merged`. To bound its work, it ends after a receive that finds nothing, passes over
+    /// own. Reply: `Merged`. To bound its work, it ends after a receive that finds nothing, skips
     /// a dead letter, or brings the leases to `MAX_BATCH`.
     ///
     /// Refuses: `CountOutOfRange` for any other command, or for more messages than one of them may
@@ -299,7 +345,7 @@ pub enum Command {
     #[bilrost(tag(28), message)]
     Merged {
         /// The commands.
-        #[bilrost(recurses)]
+        #[bilrost(tag(1), recurses)]
         commands: Vec<Command>,
     },
 }
@@ -307,7 +353,10 @@ pub enum Command {
 tercet_machine::tagged_enum!(Command::DeleteQueue { name });
 impl Tagged for Command {
     fn is_valid(&self) -> bool {
-        !matches!(self, Self::Tick { items } if items.iter().any(DueWork::is_too_large))
+        match self {
+            Self::Tick { items } => !items.iter().any(DueWork::is_too_large),
+            _ => true,
+        }
     }
 }
 
@@ -343,8 +392,9 @@ impl Command {
         receipts: impl IntoIterator<Item = DeliveryNumber>,
         action: SettleAction,
     ) -> Self {
-        let settlement = |receipt| Settlement { receipt, message: None, action };
-        Self::Settle { queue, settlements: receipts.into_iter().map(settlement).collect() }
+        let settlements =
+            receipts.into_iter().map(|receipt| Settlement { receipt, message: None, action });
+        Self::Settle { queue, settlements: settlements.collect() }
     }
 }
 
@@ -352,11 +402,14 @@ impl Command {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Settlement {
     /// Its receipt.
+    #[bilrost(1)]
     pub receipt: DeliveryNumber,
     /// The id of the message, used to find it after the lease has ended. Without it, the result for
     /// such a lease is `StaleReceipt`.
+    #[bilrost(2)]
     pub message: Option<MessageId>,
     /// What to do.
+    #[bilrost(3)]
     pub action: SettleAction,
 }
 
@@ -375,19 +428,21 @@ pub enum SettleAction {
     /// Acks the message even if the lease has ended, unless it is leased again.
     #[bilrost(tag(2), message)]
     AckLate,
-    /// The lease ends after this time. A delivery lasts at most 12 hours in all, as in SQS. 0 releases
+    /// The lease ends after this time. A delivery lasts at most 12 hours in all, as in SQS. 0 nacks
     /// the message; in a queue with a backoff, as failed from the second time on. Units: milliseconds.
     #[bilrost(3)]
     SetLease(u64),
     /// The lease ends after this time, however long it has lasted. Units: milliseconds.
     #[bilrost(4)]
     Extend(u64),
-    /// Ends the lease early.
+    /// Nacks the message: ends the lease early. The API calls this a release.
     #[bilrost(tag(5), message)]
-    Release {
+    Nack {
         /// How long the message stays invisible. Units: milliseconds.
+        #[bilrost(1)]
         delay_ms: u64,
         /// Whether the delivery counts as a failure.
+        #[bilrost(2)]
         failed: bool,
     },
     /// Returns a message that never reached a consumer. The delivery does not count as an attempt, nor towards a rate.
@@ -405,38 +460,50 @@ tercet_machine::tagged_enum!(SettleAction::Ack);
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct NewMessage {
     /// The body, followed by the attributes; see [`crate::append_attributes`].
+    #[bilrost(1)]
     pub body: Bytes,
     /// Size of the attributes at the end of the body.
+    #[bilrost(2)]
     pub attribute_bytes: u32,
     /// How long it stays invisible. The default is the queue's delay. Units: milliseconds.
+    #[bilrost(3)]
     pub delay_ms: Option<u64>,
     /// The headers.
+    #[bilrost(4)]
     pub headers: Vec<Header>,
     /// 0 to 9; higher priorities are delivered first.
-    #[bilrost(encoding(varint))]
+    #[bilrost(tag(5), encoding(varint))]
     pub priority: u8,
     /// Its tenant, at most 128 bytes, or empty if it has none. Tenants with the same priority are
     /// served in turn.
+    #[bilrost(6)]
     pub tenant: String,
     /// Its message group, at most 128 bytes, or empty if it has none. A message is not delivered
     /// while an earlier one of its message group is leased.
+    #[bilrost(7)]
     pub group: String,
     /// Its deduplication id, which identifies repeated sends: at most 128 bytes, or empty if it has
     /// none. See [`crate::Attributes::dedup_window_s`].
+    #[bilrost(8)]
     pub dedup_id: String,
     /// Whether it stays invisible until it is committed.
+    #[bilrost(9)]
     pub is_half: bool,
     /// It stays invisible at least until this time; 0 is no time.
+    #[bilrost(10)]
     pub deliver_at: TimestampMs,
-    /// At most 128 bytes, or empty. While another message holds this key, this one is a duplicate of
-    /// it.
+    /// At most 128 bytes, or empty. While another message has this key, this one is a duplicate of it.
+    #[bilrost(11)]
     pub unique_key: String,
     /// What the unique key means.
+    #[bilrost(12)]
     pub unique_mode: UniqueMode,
     /// Set if the body is sealed: the size that counts towards the limit of the queue.
+    #[bilrost(13)]
     pub sealed_size: Option<u32>,
     /// The time from the send of a half message to its first check. The default is that of the
     /// queue. Units: seconds.
+    #[bilrost(14)]
     pub first_check_s: Option<u32>,
 }
 
@@ -458,7 +525,7 @@ impl NewMessage {
 
     /// The most that it adds towards the limit on lanes.
     pub(crate) fn lanes(&self) -> u8 {
-        u8::from(self.needs_own_lane()).saturating_add((!self.unique_key.is_empty()).into())
+        u8::from(self.needs_own_lane()).plus(u8::from(!self.unique_key.is_empty()))
     }
 }
 
@@ -487,11 +554,15 @@ impl Default for NewMessage {
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct ScheduleRun {
     /// The schedule's name.
+    #[bilrost(1)]
     pub name: String,
     /// The [`Schedule::revision`] that the leader has read.
+    #[bilrost(2)]
     pub revision: u64,
     /// The due time after this one, if there is one.
+    #[bilrost(3)]
     pub next: Option<TimestampMs>,
     /// The message.
+    #[bilrost(4)]
     pub message: NewMessage,
 }

@@ -37,10 +37,12 @@ bilrost::empty_state_via_for_overwrite!(NameKind);
 /// The shard of a queue or topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct QueueLocation {
-    /// The shard that holds the queue or topic, or will hold it once it is created.
+    /// The shard that contains the queue or topic, or will once it is created.
+    #[bilrost(1)]
     pub shard: ShardId,
     /// The version of this location. It grows with each migration of the queue, so that the
     /// directory can ignore an outdated update.
+    #[bilrost(2)]
     pub revision: u64,
 }
 
@@ -52,26 +54,33 @@ pub enum ToDirectory {
     #[bilrost(tag(1), message)]
     Migrated {
         /// The name of the queue or topic.
+        #[bilrost(1)]
         name: String,
         /// Its new location.
+        #[bilrost(2)]
         location: QueueLocation,
     },
     /// A queue or topic was deleted.
     #[bilrost(tag(2), message)]
     Deleted {
         /// What the name belongs to.
+        #[bilrost(1)]
         kind: NameKind,
         /// The name of the queue or topic.
+        #[bilrost(2)]
         name: String,
     },
     /// The shard has nothing with this name, and refuses a create with this token or a lower one.
     #[bilrost(tag(3), message)]
     Unused {
         /// What the name belongs to.
+        #[bilrost(1)]
         kind: NameKind,
         /// The name of the queue or topic.
+        #[bilrost(2)]
         name: String,
         /// The fencing token of the latest assignment.
+        #[bilrost(3)]
         token: u64,
     },
     /// The shard has a message for a queue that it does not have. The queue may have been created
@@ -79,6 +88,7 @@ pub enum ToDirectory {
     #[bilrost(tag(4), message)]
     Locate {
         /// The name of the queue or topic.
+        #[bilrost(1)]
         name: String,
     },
     /// The shard has lost entries, so it may lack queues and topics that the directory expects.
@@ -89,12 +99,16 @@ pub enum ToDirectory {
     #[bilrost(tag(6), message)]
     Exists {
         /// What the name belongs to.
+        #[bilrost(1)]
         kind: NameKind,
         /// The name of the queue or topic.
+        #[bilrost(2)]
         name: String,
         /// A new revision of its location.
+        #[bilrost(3)]
         revision: u64,
         /// The `token` of the question, or 0 if there was none.
+        #[bilrost(4)]
         asked: u64,
     },
 }
@@ -109,34 +123,43 @@ pub enum FromDirectory {
     #[bilrost(tag(1), message)]
     Check {
         /// What the name belongs to.
+        #[bilrost(1)]
         kind: NameKind,
         /// The name of the queue or topic.
+        #[bilrost(2)]
         name: String,
         /// The fencing token of the latest assignment.
+        #[bilrost(3)]
         token: u64,
     },
     /// The name of a queue in another shard is free. `token` and `revision` were its last ones.
     #[bilrost(tag(2), message)]
     Freed {
         /// The name of the queue or topic.
+        #[bilrost(1)]
         name: String,
         /// The fencing token of the latest assignment.
+        #[bilrost(2)]
         token: u64,
         /// The revision of the last location.
+        #[bilrost(3)]
         revision: u64,
     },
     /// The answer to `Locate` or `Exists`, if the name belongs to another shard.
     #[bilrost(tag(3), message)]
     Located {
         /// The name of the queue or topic.
+        #[bilrost(1)]
         name: String,
         /// The shard of the name.
+        #[bilrost(2)]
         shard: ShardId,
     },
     /// The directory has lost entries, and asks for all names of the shard.
     #[bilrost(tag(4), message)]
     Recovered {
         /// No later assignment has a lower token.
+        #[bilrost(1)]
         token: u64,
     },
 }

@@ -24,18 +24,23 @@ pub enum DueWork {
     #[bilrost(tag(1), message)]
     Lease {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The delivery.
+        #[bilrost(2)]
         delivery: DeliveryNumber,
         /// The message's position.
+        #[bilrost(3)]
         seq: u64,
     },
     /// The delay of a sent message has ended, or the queue was purged.
     #[bilrost(tag(2), message)]
     Delay {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The message.
+        #[bilrost(2)]
         key: DelayKey,
     },
     /// The message at `seq` and all before it in its lane have outlived the retention. The leader
@@ -44,14 +49,17 @@ pub enum DueWork {
     #[bilrost(tag(3), message)]
     Expire {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The message's position.
+        #[bilrost(2)]
         seq: u64,
     },
     /// The rows and bodies of purged or expired messages can be deleted.
     #[bilrost(tag(4), message)]
     Erase {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
     },
     /// Packs of deduplication ids and idempotency keys have ended. The leader also lists the first
@@ -59,16 +67,20 @@ pub enum DueWork {
     #[bilrost(tag(5), message)]
     DedupPacks {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The end and the number of each pack, in order.
+        #[bilrost(2)]
         packs: Vec<(TimestampMs, u64)>,
     },
     /// As `Expire`, for acked messages that are retained for a rewind.
     #[bilrost(tag(7), message)]
     ExpireRetained {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The message's position.
+        #[bilrost(2)]
         seq: u64,
     },
     /// Erases the oldest events of a queue, which exceed the age or count limit. The range may
@@ -76,48 +88,62 @@ pub enum DueWork {
     #[bilrost(tag(8), message)]
     Events {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The first event that is not erased yet.
+        #[bilrost(2)]
         from: u64,
         /// The end of the range, exclusive.
+        #[bilrost(3)]
         to: u64,
     },
     /// The message at `seq` is parked as a dead letter, or it is visible and too old.
     #[bilrost(tag(9), message)]
     DeadLetter {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The message's position.
+        #[bilrost(2)]
         seq: u64,
         /// Its body, if the dead-letter queue is in another shard.
+        #[bilrost(3)]
         body: Option<Bytes>,
     },
     /// A message of a subscription is ready to be forwarded to the endpoint queue.
     #[bilrost(tag(10), message)]
     Forward {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The message's position.
+        #[bilrost(2)]
         seq: u64,
         /// Its body, if the endpoint is in another shard.
+        #[bilrost(3)]
         body: Option<Bytes>,
         /// Its deduplication id, if it has one and the endpoint is in this shard.
+        #[bilrost(4)]
         lookup: Option<DedupLookup>,
     },
     /// The next step of a redrive.
     #[bilrost(tag(11), message)]
     Redrive {
         /// The queue that is redriven.
+        #[bilrost(1)]
         queue: QueueId,
         /// The messages.
+        #[bilrost(2)]
         batch: RedriveBatch,
     },
     /// The next step of a migration to another shard.
     #[bilrost(tag(12), message)]
     Migrate {
         /// The queue that is migrated.
+        #[bilrost(1)]
         queue: QueueId,
         /// The messages.
+        #[bilrost(2)]
         batch: MigrationBatch,
     },
     /// A migration to this shard has ended, and further message groups can deliver the
@@ -125,38 +151,47 @@ pub enum DueWork {
     #[bilrost(tag(13), message)]
     ResumeLanes {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
     },
     /// A subscription was not confirmed in time, or was removed and delivers nothing more.
     #[bilrost(tag(14), message)]
     EndSubscription {
         /// Its queue.
+        #[bilrost(1)]
         queue: QueueId,
     },
     /// Deliveries no longer count towards their rates.
     #[bilrost(tag(15), message)]
     RateSlots {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
     },
     /// The time was set back, and these delays began at the wrong time.
     #[bilrost(tag(16), message)]
     CorrectDelays {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The messages.
+        #[bilrost(2)]
         delayed: Vec<DelayKey>,
         /// Where the search for them has begun.
+        #[bilrost(3)]
         from: DelayKey,
         /// Where it continues, unless it has reached the end.
+        #[bilrost(4)]
         next: Option<DelayKey>,
     },
-    /// The backoff of a parked message has ended, or the delay with which it was released.
+    /// The backoff of a parked message has ended, or the delay with which it was nacked.
     #[bilrost(tag(17), message)]
     Wake {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The message's position.
+        #[bilrost(2)]
         seq: u64,
     },
     /// The first messages of a message group in a subscription are ready to be forwarded to another
@@ -164,32 +199,40 @@ pub enum DueWork {
     #[bilrost(tag(18), message)]
     ForwardBatch {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The position and the body of each, in order.
+        #[bilrost(2)]
         copies: Vec<(u64, Bytes)>,
     },
     /// Removes the overrides whose time is over.
     #[bilrost(tag(19), message)]
     EndOverrides {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
     },
     /// The leader does not let messages leave the queue now. The later items of the tick move none.
     #[bilrost(tag(20), message)]
     Block {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// Why.
+        #[bilrost(2)]
         reason: BlockedReason,
         /// Whether this concerns the copies that a subscription delivers, and not dead letters.
+        #[bilrost(3)]
         is_forward: bool,
     },
     /// A dead letter cannot move to another shard, because a recovery has lost its body.
     #[bilrost(tag(21), message)]
     MissingBody {
         /// The queue.
+        #[bilrost(1)]
         queue: QueueId,
         /// The message's position.
+        #[bilrost(2)]
         seq: u64,
     },
 }
@@ -200,10 +243,13 @@ tercet_machine::tagged_enum!(DueWork::Erase { queue });
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct DedupLookup {
     /// The queue.
+    #[bilrost(1)]
     pub queue: QueueId,
     /// The message group.
+    #[bilrost(2)]
     pub group: String,
     /// The deduplication id.
+    #[bilrost(3)]
     pub id: String,
 }
 
@@ -212,11 +258,14 @@ pub struct DedupLookup {
 pub struct RedriveBatch {
     /// The position at which the scan started. It must equal the cursor of the job, or the step is
     /// ignored.
+    #[bilrost(1)]
     pub from: u64,
     /// The position at which the scan ended, exclusive. It is `u64::MAX` if the scan reached the
     /// end of the queue.
+    #[bilrost(2)]
     pub to: u64,
     /// The messages that match, in the order of positions.
+    #[bilrost(3)]
     pub candidates: Vec<RedriveCandidate>,
 }
 
@@ -224,8 +273,10 @@ pub struct RedriveBatch {
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct RedriveCandidate {
     /// Its position.
+    #[bilrost(1)]
     pub seq: u64,
     /// Its body, if it moves to another shard.
+    #[bilrost(2)]
     pub body: Option<Bytes>,
 }
 
@@ -245,7 +296,7 @@ impl DueWork {
         }
     }
 
-    /// What it takes of the budget of a tick, in messages.
+    /// How much of a tick's budget it uses. Units: messages.
     pub(crate) const fn cost(&self) -> usize {
         match self {
             Self::ForwardBatch { copies, .. } => copies.len(),
@@ -284,17 +335,18 @@ impl DueWork {
     pub(crate) fn keys(&self, prefetch: &mut Vec<Key>) {
         match self {
             Self::Redrive { queue, batch } => {
-                batch
-                    .candidates
-                    .iter()
-                    .for_each(|candidate| keys::prefetch_message(*queue, candidate.seq, prefetch));
+                for candidate in &batch.candidates {
+                    keys::prefetch_message(*queue, candidate.seq, prefetch);
+                }
             }
             Self::Delay { queue, key } => prefetch.push(keys::delayed(*queue, *key)),
             Self::CorrectDelays { queue, delayed, .. } => {
                 prefetch.extend(delayed.iter().map(|key| keys::delayed(*queue, *key)));
             }
             Self::ForwardBatch { queue, copies } => {
-                copies.iter().for_each(|(seq, _)| keys::prefetch_message(*queue, *seq, prefetch));
+                for (seq, _) in copies {
+                    keys::prefetch_message(*queue, *seq, prefetch);
+                }
             }
             Self::DedupPacks { queue, packs } => {
                 prefetch.extend(packs.iter().map(|pack| keys::dedup_pack(*queue, *pack)));

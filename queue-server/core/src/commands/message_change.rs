@@ -42,10 +42,14 @@ tercet_machine::tagged_enum!(MessagePlace::Half);
 /// A change of one message, from [`crate::QueueMachine::prepare_change`].
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct MessageChange {
+    #[bilrost(1)]
     pub(crate) id: MessageId,
+    #[bilrost(2)]
     pub(crate) place: MessagePlace,
+    #[bilrost(3)]
     pub(crate) action: MessageAction,
     /// The body, if the message goes to another shard.
+    #[bilrost(4)]
     pub(crate) body: Option<Bytes>,
 }
 
@@ -60,10 +64,14 @@ impl MessageAction {
             Self::Delete => return None,
             Self::Move(address) => address.target(),
             Self::Retry => {
-                let origin = row.origin.as_ref().filter(|_| row.is_dead_letter())?;
+                if !row.is_dead_letter() {
+                    return None;
+                }
+                let origin = row.origin.as_ref()?;
                 TransferTarget { shard: Some(origin.shard), id: origin.queue, name: &origin.name }
             }
         };
+
         Some(TransferTarget { shard: target.shard.filter(|shard| *shard != home), ..target })
     }
 }
@@ -86,6 +94,9 @@ impl MessageChange {
     pub(crate) fn check(&self) -> Result<(), Refusal> {
         let MessageAction::Move(address) = &self.action else { return Ok(()) };
         check_shard(address.shard)?;
-        Refusal::RedriveTargetMissing.unless(address.is_valid())
+        if !address.is_valid() {
+            return Err(Refusal::RedriveTargetMissing);
+        }
+        Ok(())
     }
 }

@@ -10,3 +10,4 @@ pub(crate) mod outbox_record;
 mod sealing;
 mod sizes;
 pub(crate) mod topic_command;
+pub(crate) mod volume;

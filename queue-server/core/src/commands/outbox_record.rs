@@ -26,7 +26,14 @@ pub(crate) enum OutboxRecord {
     Accepted(Vec<TransferSource>),
     /// A transfer was rejected. The body returns to the source, which did not keep a copy.
     #[bilrost(tag(11), message)]
-    Rejected { source: TransferSource, reason: BlockedReason, body: Bytes },
+    Rejected {
+        #[bilrost(1)]
+        source: TransferSource,
+        #[bilrost(2)]
+        reason: BlockedReason,
+        #[bilrost(3)]
+        body: Bytes,
+    },
     /// A record of the migration of a whole queue.
     #[bilrost(2)]
     Migration(MigrationMessage),
@@ -61,11 +68,16 @@ impl Layout for QueueRecord {
 /// A message on its way to another shard.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct TransferRecord {
+    #[bilrost(1)]
     pub(crate) source: TransferSource,
     /// The id of the queue in the other shard, or 0 to look it up by name.
+    #[bilrost(2)]
     pub(crate) id: QueueId,
+    #[bilrost(3)]
     pub(crate) name: String,
+    #[bilrost(4)]
     pub(crate) row: MessageRow,
+    #[bilrost(5)]
     pub(crate) body: Bytes,
 }
 
@@ -87,7 +99,12 @@ pub(crate) enum TransferCause {
     Redrive,
     /// By its id, see `change_message`. `due` is the end of its delay, or 0 if it has none.
     #[bilrost(tag(4), message)]
-    Move { seq: u64, due: TimestampMs },
+    Move {
+        #[bilrost(1)]
+        seq: u64,
+        #[bilrost(2)]
+        due: TimestampMs,
+    },
 }
 
 tercet_machine::tagged_enum!(TransferCause::Forward);
@@ -95,12 +112,17 @@ tercet_machine::tagged_enum!(TransferCause::Forward);
 /// The source queue and lease of a message in transit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct TransferSource {
+    #[bilrost(1)]
     pub(crate) shard: ShardId,
+    #[bilrost(2)]
     pub(crate) queue: QueueId,
-    /// The lease that holds the message in the source queue.
+    /// The delivery under which the message is leased in the source queue.
+    #[bilrost(3)]
     pub(crate) delivery: DeliveryNumber,
+    #[bilrost(4)]
     pub(crate) cause: TransferCause,
-    /// Under this id a body that comes back is shared again.
+    /// The id under which the body is shared again if it comes back; see [`crate::TopicOrigin::content`].
+    #[bilrost(5)]
     pub(crate) content: Option<MessageId>,
 }
 

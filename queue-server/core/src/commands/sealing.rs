@@ -8,7 +8,7 @@ use crate::commands::topic_command::{Publication, TopicCommand};
 use crate::model::message_attributes::size_before_sealing;
 
 impl Command {
-    /// Whether it brings a body, which [`Self::sealed`] would encrypt.
+    /// Whether it contains a body, which [`Self::sealed`] would encrypt.
     #[must_use]
     pub fn has_bodies(&self) -> bool {
         if let Self::Merged { commands } = self {
@@ -38,9 +38,15 @@ impl Command {
 
     fn seal_bodies(&mut self, seal: &impl Fn(&[u8]) -> Bytes) {
         match self {
-            Self::Merged { commands } => commands.iter_mut().for_each(|it| it.seal_bodies(seal)),
+            Self::Merged { commands } => {
+                for command in commands {
+                    command.seal_bodies(seal);
+                }
+            }
             Self::Send { messages, .. } | Self::SendWithKey { messages, .. } => {
-                messages.iter_mut().for_each(|message| seal_message(message, seal));
+                for message in messages {
+                    seal_message(message, seal);
+                }
             }
             Self::RunSchedule { run, .. } => seal_message(&mut run.message, seal),
             Self::PutSchedule { schedule, .. } => {
@@ -49,7 +55,9 @@ impl Command {
                 schedule.body = seal(&schedule.body);
             }
             Self::Topic(TopicCommand::Publish { messages, .. }) => {
-                messages.iter_mut().for_each(|message| seal_publication(message, seal));
+                for message in messages {
+                    seal_publication(message, seal);
+                }
             }
             Self::Topic(
                 TopicCommand::Subscribe { notice, .. }
@@ -68,6 +76,7 @@ fn seal_message(message: &mut NewMessage, seal: impl Fn(&[u8]) -> Bytes) {
 fn seal_publication(message: &mut Publication, seal: impl Fn(&[u8]) -> Bytes) {
     let sizes = message.bodies().map(|body| size_before_sealing(body, message.attribute_bytes));
     message.sealed_size = sizes.max();
+
     for body in message.protocol_bodies.values_mut().chain([&mut message.body]) {
         *body = seal(body);
     }

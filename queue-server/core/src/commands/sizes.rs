@@ -3,10 +3,13 @@
 //! The server makes them before it proposes a command, and `apply` before any other work. So the
 //! cost of a command is bounded by the limits, and not by the size of a request.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
+use tercet_machine::Count as _;
 
 use crate::commands::command::{Command, NewMessage};
-use crate::commands::topic_command::{Publication, TopicCommand};
+use crate::commands::topic_command::{Publication, PublishOptions, TopicCommand};
 use crate::limits::{
     MAX_BATCH, MAX_DEDUP_ID_BYTES, MAX_FILTER_POLICY_BYTES, MAX_MESSAGE_BYTES_UPPER_BOUND,
     MAX_MESSAGE_GROUP_BYTES, MAX_METADATA_BYTES_PER_QUEUE, MAX_METADATA_BYTES_PER_SUBSCRIPTION,
@@ -14,13 +17,11 @@ use crate::limits::{
     MAX_REWIND_POSITIONS, MAX_SEND_BYTES, MAX_SMALL_COMMAND_BYTES, MAX_SUBSCRIPTIONS_PER_TOPIC,
     MAX_TENANT_BYTES, MAX_TENANTS_WITH_LIMITS, MAX_TICK_ITEMS,
 };
-use crate::model::attributes::AttributeChanges;
 use crate::model::filter::keys::{check_tags, is_routing_key};
 use crate::model::message::{Header, headers_fit};
 use crate::model::message_attributes::{check_body, plain_len};
 use crate::model::refusal::Refusal;
 use crate::model::subscription::SubscriptionEndpoint;
-use crate::model::topic::{TopicAttributes, TopicChanges};
 
 /// A change of metadata may remove all keys, set as many new ones, and name the old values.
 const MAX_CHANGED_KEYS: usize = 3 * MAX_METADATA_KEYS;
@@ -31,20 +32,9 @@ const ATTRIBUTE_FRAMING_BYTES: usize = 1_024;
 impl Command {
     /// Refuses a command that exceeds a limit whatever the state. These refusals precede all others.
     pub fn check_sizes(&self) -> Result<(), Refusal> {
-        let fits = |limit| bilrost::Message::encoded_len(self) <= limit;
         match self {
             Self::Send { messages, .. } | Self::SendWithKey { messages, .. } => {
                 check_send(messages)
-            }
-            Self::Topic(TopicCommand::Publish { messages, options, .. }) => {
-                check_publish(messages)?;
-                let copies = options.deduplicating.len().saturating_mul(messages.len());
-                Refusal::CommandTooLarge.unless(
-                    copies <= MAX_PREFETCHED_COPIES
-                        && options.missing.len().max(options.checked.len())
-                            <= MAX_SUBSCRIPTIONS_PER_TOPIC,
-                )?;
-                Refusal::PublishTooLarge.unless(options.matches.copies() <= MAX_PUBLISH_COPIES)
             }
             Self::Receive { count, .. }
             | Self::ReceiveWithKey { count, .. }
@@ -52,74 +42,77 @@ impl Command {
             Self::Settle { settlements, .. } => check_count(settlements.len()),
             Self::Merged { commands } => check_merged(commands),
             Self::Confirm { ids, .. } => check_count(ids.len()),
-            Self::Rewind { positions, .. } => {
-                Refusal::CountOutOfRange.unless(positions.len() <= MAX_REWIND_POSITIONS)
-            }
-            Self::Tick { items } => Refusal::CountOutOfRange.unless(items.len() <= MAX_TICK_ITEMS),
+            Self::Rewind { positions, .. } => check_at_most(positions.len(), MAX_REWIND_POSITIONS),
+            Self::Tick { items } => check_at_most(items.len(), MAX_TICK_ITEMS),
             Self::ChangeMessage { change, .. } => {
                 let body_bytes = change.body_bytes().min(MAX_MESSAGE_BYTES_UPPER_BOUND as usize);
-                Refusal::CommandTooLarge
-                    .unless(fits(body_bytes.saturating_add(MAX_SMALL_COMMAND_BYTES)))?;
+                self.check_encoded_len(body_bytes.plus(MAX_SMALL_COMMAND_BYTES))?;
                 change.check()
             }
             Self::PutSchedule { schedule, .. } => {
                 schedule.check()?;
                 check_labels("", &schedule.group, "")?;
-                Refusal::CommandTooLarge.unless(fits(MAX_SMALL_COMMAND_BYTES))
+                self.check_encoded_len(MAX_SMALL_COMMAND_BYTES)
             }
             Self::RunSchedule { run, .. } => check_send(std::slice::from_ref(&run.message)),
             Self::CreateQueue { attributes, .. } => {
-                Refusal::MetadataOutOfRange.unless(attributes.metadata.is_valid())?;
-                Refusal::TenantLimitsOutOfRange
-                    .unless(attributes.tenants.len() <= MAX_TENANTS_WITH_LIMITS)?;
-                let bytes = attributes.metadata_bytes().saturating_add(MAX_SMALL_COMMAND_BYTES);
-                Refusal::CommandTooLarge.unless(fits(bytes.min(MAX_CHANGE_BYTES)))
+                if !attributes.metadata.is_valid() {
+                    return Err(Refusal::MetadataOutOfRange);
+                }
+                if attributes.tenants.len() > MAX_TENANTS_WITH_LIMITS {
+                    return Err(Refusal::TenantLimitsOutOfRange);
+                }
+
+                let max_bytes = attributes.metadata_bytes().plus(MAX_SMALL_COMMAND_BYTES);
+                self.check_encoded_len(max_bytes.min(MAX_CHANGE_BYTES))
             }
-            Self::Topic(TopicCommand::Create {
-                attributes: TopicAttributes { metadata, .. },
-                ..
-            }) => {
-                Refusal::MetadataOutOfRange.unless(metadata.is_valid())?;
-                let bytes = metadata.bytes().saturating_add(MAX_SMALL_COMMAND_BYTES);
-                Refusal::CommandTooLarge.unless(fits(bytes))
+            Self::SetQueueAttributes { changes, .. } => {
+                if changes.overrides.len().max(changes.removed_overrides.len()) > MAX_OVERRIDES {
+                    return Err(Refusal::OverrideOutOfRange);
+                }
+                check_changed_keys(&changes.metadata, &changes.expected_metadata)?;
+                self.check_encoded_len(MAX_CHANGE_BYTES)
             }
-            Self::SetQueueAttributes { changes, .. }
-                if changes.overrides.len().max(changes.removed_overrides.len()) > MAX_OVERRIDES =>
-            {
-                Err(Refusal::OverrideOutOfRange)
-            }
-            Self::SetQueueAttributes {
-                changes: AttributeChanges { metadata, expected_metadata, .. },
-                ..
-            }
-            | Self::Topic(TopicCommand::Set {
-                changes: TopicChanges { metadata, expected_metadata, .. },
-                ..
-            }) => {
-                let keys = metadata.len().saturating_add(expected_metadata.len());
-                Refusal::MetadataOutOfRange.unless(keys <= MAX_CHANGED_KEYS)?;
-                Refusal::CommandTooLarge.unless(fits(MAX_CHANGE_BYTES))
-            }
-            Self::Topic(TopicCommand::Subscribe { attributes, .. }) => {
-                Refusal::CommandTooLarge.unless(fits(subscription_bytes(&attributes.filter_policy)))
-            }
-            Self::Topic(TopicCommand::SetSubscription { changes, .. }) => {
-                let policy = changes.filter_policy.as_deref().unwrap_or_default();
-                Refusal::CommandTooLarge.unless(fits(subscription_bytes(policy)))
-            }
-            Self::DeleteQueue { .. }
-            | Self::Purge { .. }
-            | Self::DeleteSchedule { .. }
-            | Self::PauseSchedule { .. }
-            | Self::ResumeSchedule { .. }
-            | Self::MigrateQueue { .. }
-            | Self::CancelMigration { .. }
-            | Self::Topic(_) => Refusal::CommandTooLarge.unless(fits(MAX_SMALL_COMMAND_BYTES)),
+            Self::Topic(command) => self.check_topic_sizes(command),
+            // All other commands are small, such as a purge. One with a list or a body needs an arm.
+            _ => self.check_encoded_len(MAX_SMALL_COMMAND_BYTES),
         }
+    }
+
+    /// [`Self::check_sizes`] for the topic command that this command wraps.
+    fn check_topic_sizes(&self, command: &TopicCommand) -> Result<(), Refusal> {
+        match command {
+            TopicCommand::Publish { messages, options, .. } => check_publish(messages, options),
+            TopicCommand::Create { attributes, .. } => {
+                if !attributes.metadata.is_valid() {
+                    return Err(Refusal::MetadataOutOfRange);
+                }
+                self.check_encoded_len(attributes.metadata.bytes().plus(MAX_SMALL_COMMAND_BYTES))
+            }
+            TopicCommand::Set { changes, .. } => {
+                check_changed_keys(&changes.metadata, &changes.expected_metadata)?;
+                self.check_encoded_len(MAX_CHANGE_BYTES)
+            }
+            TopicCommand::Subscribe { attributes, .. } => {
+                self.check_encoded_len(subscription_bytes(&attributes.filter_policy))
+            }
+            TopicCommand::SetSubscription { changes, .. } => {
+                let policy = changes.filter_policy.as_deref().unwrap_or_default();
+                self.check_encoded_len(subscription_bytes(policy))
+            }
+            _ => self.check_encoded_len(MAX_SMALL_COMMAND_BYTES),
+        }
+    }
+
+    fn check_encoded_len(&self, max_bytes: usize) -> Result<(), Refusal> {
+        if bilrost::Message::encoded_len(self) > max_bytes {
+            return Err(Refusal::CommandTooLarge);
+        }
+        Ok(())
     }
 }
 
-/// Together, merged commands are no larger than one of them may be.
+/// Together, merged commands are no larger than one of them may be, and they are for one queue.
 fn check_merged(commands: &[Command]) -> Result<(), Refusal> {
     let mut first_queue = None;
     let mut total: usize = 0;
@@ -137,27 +130,61 @@ fn check_merged(commands: &[Command]) -> Result<(), Refusal> {
             Command::Settle { queue, settlements } => (queue, settlements.len()),
             _ => return Err(Refusal::CountOutOfRange),
         };
+        if *first_queue.get_or_insert(queue) != queue {
+            return Err(Refusal::CountOutOfRange);
+        }
+
         total = total.saturating_add(count);
-        Refusal::CountOutOfRange.unless(*first_queue.get_or_insert(queue) == queue)?;
-        check_count(total).and(command.check_sizes())?;
+        check_count(total)?;
+        command.check_sizes()?;
     }
+
+    // This refuses an empty list.
     check_count(total)?;
-    Refusal::SendTooLarge.unless(bytes <= MAX_SEND_BYTES)
+    if bytes > MAX_SEND_BYTES {
+        return Err(Refusal::SendTooLarge);
+    }
+    Ok(())
 }
 
 /// The size limit of a command that sets the attributes of a subscription.
 fn subscription_bytes(filter_policy: &str) -> usize {
     const OTHER_BYTES: usize = 2 * MAX_METADATA_BYTES_PER_SUBSCRIPTION + MAX_SMALL_COMMAND_BYTES;
-    filter_policy.len().min(MAX_FILTER_POLICY_BYTES).saturating_add(OTHER_BYTES)
+    filter_policy.len().min(MAX_FILTER_POLICY_BYTES).plus(OTHER_BYTES)
 }
 
+fn check_changed_keys(
+    changed: &BTreeMap<String, Option<String>>,
+    expected: &BTreeMap<String, String>,
+) -> Result<(), Refusal> {
+    if changed.len().plus(expected.len()) > MAX_CHANGED_KEYS {
+        return Err(Refusal::MetadataOutOfRange);
+    }
+    Ok(())
+}
+
+/// Checks the number of messages or receipts in a batch, which must not be empty.
 fn check_count(count: impl TryInto<usize>) -> Result<(), Refusal> {
     let count = count.try_into().unwrap_or(usize::MAX);
-    Refusal::CountOutOfRange.unless((1..=MAX_BATCH).contains(&count))
+    if !(1..=MAX_BATCH).contains(&count) {
+        return Err(Refusal::CountOutOfRange);
+    }
+    Ok(())
 }
 
+fn check_at_most(count: usize, max: usize) -> Result<(), Refusal> {
+    if count > max {
+        return Err(Refusal::CountOutOfRange);
+    }
+    Ok(())
+}
+
+/// Checks a deduplication id or a unique key.
 fn check_id(id: &str) -> Result<(), Refusal> {
-    Refusal::DedupIdOutOfRange.unless(id.len() <= MAX_DEDUP_ID_BYTES)
+    if id.len() > MAX_DEDUP_ID_BYTES {
+        return Err(Refusal::DedupIdOutOfRange);
+    }
+    Ok(())
 }
 
 /// Checks the size of a batch, then each message, then the bytes of all.
@@ -167,9 +194,16 @@ fn check_batch<M>(
     bytes: impl Fn(&M) -> usize,
 ) -> Result<(), Refusal> {
     check_count(messages.len())?;
-    messages.iter().filter_map(|message| check(message).err()).min().map_or(Ok(()), Err)?;
-    let bytes = messages.iter().map(bytes).fold(0, usize::saturating_add);
-    Refusal::SendTooLarge.unless(bytes <= MAX_SEND_BYTES)
+
+    // The refusal with the lowest number is returned, whichever message has caused it.
+    if let Some(refusal) = messages.iter().filter_map(|message| check(message).err()).min() {
+        return Err(refusal);
+    }
+
+    if messages.iter().map(bytes).fold(0, usize::saturating_add) > MAX_SEND_BYTES {
+        return Err(Refusal::SendTooLarge);
+    }
+    Ok(())
 }
 
 fn check_content(
@@ -178,47 +212,79 @@ fn check_content(
     sealed_size: Option<u32>,
     headers: &[Header],
 ) -> Result<(), Refusal> {
-    let max_bytes = MAX_MESSAGE_BYTES_UPPER_BOUND;
-    Refusal::BodyTooLarge.unless(
-        plain_len(body, sealed_size) <= ATTRIBUTE_FRAMING_BYTES.saturating_add(max_bytes as usize),
-    )?;
-    check_body(body, attribute_bytes, sealed_size, max_bytes)?;
-    Refusal::HeadersOutOfRange.unless(headers_fit(headers))
+    const MAX_STORED_BYTES: usize =
+        MAX_MESSAGE_BYTES_UPPER_BOUND as usize + ATTRIBUTE_FRAMING_BYTES;
+
+    // This bounds the work of `check_body`, which decodes the attributes.
+    if plain_len(body, sealed_size) > MAX_STORED_BYTES {
+        return Err(Refusal::BodyTooLarge);
+    }
+    check_body(body, attribute_bytes, sealed_size, MAX_MESSAGE_BYTES_UPPER_BOUND)?;
+
+    if !headers_fit(headers) {
+        return Err(Refusal::HeadersOutOfRange);
+    }
+    Ok(())
 }
 
 fn check_labels(tenant: &str, group: &str, dedup_id: &str) -> Result<(), Refusal> {
-    Refusal::TenantOutOfRange.unless(tenant.len() <= MAX_TENANT_BYTES)?;
-    Refusal::MessageGroupOutOfRange.unless(group.len() <= MAX_MESSAGE_GROUP_BYTES)?;
+    if tenant.len() > MAX_TENANT_BYTES {
+        return Err(Refusal::TenantOutOfRange);
+    }
+    if group.len() > MAX_MESSAGE_GROUP_BYTES {
+        return Err(Refusal::MessageGroupOutOfRange);
+    }
     check_id(dedup_id)
 }
 
 fn check_send(messages: &[NewMessage]) -> Result<(), Refusal> {
-    let check = |message: &NewMessage| {
-        check_content(
-            &message.body,
-            message.attribute_bytes,
-            message.sealed_size,
-            &message.headers,
-        )?;
-        Refusal::PriorityOutOfRange.unless(message.priority <= MAX_PRIORITY)?;
-        check_id(&message.unique_key)?;
-        check_labels(&message.tenant, &message.group, &message.dedup_id)
-    };
-    check_batch(messages, check, NewMessage::size)
+    check_batch(messages, check_message, NewMessage::size)
 }
 
-fn check_publish(messages: &[Publication]) -> Result<(), Refusal> {
-    let check = |message: &Publication| {
-        let is_protocol = |name: &String| SubscriptionEndpoint::PROTOCOLS.contains(&name.as_str());
-        Refusal::ProtocolUnknown.unless(message.protocol_bodies.keys().all(is_protocol))?;
-        for body in message.bodies() {
-            check_content(body, message.attribute_bytes, message.sealed_size, &message.headers)?;
+fn check_message(message: &NewMessage) -> Result<(), Refusal> {
+    check_content(&message.body, message.attribute_bytes, message.sealed_size, &message.headers)?;
+
+    if message.priority > MAX_PRIORITY {
+        return Err(Refusal::PriorityOutOfRange);
+    }
+    check_id(&message.unique_key)?;
+    check_labels(&message.tenant, &message.group, &message.dedup_id)
+}
+
+fn check_publish(messages: &[Publication], options: &PublishOptions) -> Result<(), Refusal> {
+    check_batch(messages, check_publication, Publication::size)?;
+
+    let prefetched_copies = options.deduplicating.len().saturating_mul(messages.len());
+    let subscriptions = options.missing.len().max(options.checked.len());
+    if prefetched_copies > MAX_PREFETCHED_COPIES || subscriptions > MAX_SUBSCRIPTIONS_PER_TOPIC {
+        return Err(Refusal::CommandTooLarge);
+    }
+
+    if options.matches.copies() > MAX_PUBLISH_COPIES {
+        return Err(Refusal::PublishTooLarge);
+    }
+    Ok(())
+}
+
+fn check_publication(message: &Publication) -> Result<(), Refusal> {
+    for protocol in message.protocol_bodies.keys() {
+        if !SubscriptionEndpoint::PROTOCOLS.contains(&protocol.as_str()) {
+            return Err(Refusal::ProtocolUnknown);
         }
-        check_labels(&message.tenant, &message.group, &message.dedup_id)?;
-        Refusal::PriorityOutOfRange.unless(message.priority <= Some(MAX_PRIORITY))?;
-        check_id(&message.unique_key)?;
-        check_tags(&message.tags)?;
-        Refusal::RoutingKeyOutOfRange.unless(is_routing_key(&message.routing_key))
-    };
-    check_batch(messages, check, Publication::size)
+    }
+    for body in message.bodies() {
+        check_content(body, message.attribute_bytes, message.sealed_size, &message.headers)?;
+    }
+
+    check_labels(&message.tenant, &message.group, &message.dedup_id)?;
+    if message.priority.is_some_and(|priority| priority > MAX_PRIORITY) {
+        return Err(Refusal::PriorityOutOfRange);
+    }
+    check_id(&message.unique_key)?;
+
+    check_tags(&message.tags)?;
+    if !is_routing_key(&message.routing_key) {
+        return Err(Refusal::RoutingKeyOutOfRange);
+    }
+    Ok(())
 }

@@ -7,15 +7,17 @@
 //! point.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
-use tercet_machine::{Layout, RowSource, StoreFailure, TimestampMs, prefix_end};
+use tercet_machine::{Count as _, Layout as _, RowSource, StoreFailure, TimestampMs, prefix_end};
 
+use crate::history::peek::QueueReader;
 use crate::limits::{MAX_LIST_ITEMS, MAX_TRACE_EVENTS};
 use crate::model::event::{EventKind, NewEvent, QueueEvent};
 use crate::model::ids::{MessageId, QueueId};
 use crate::model::position::lane_of;
 use crate::queue::state::Queue;
-use crate::shard::state::QueueMachine;
+use crate::shard::state::Queues;
 use crate::storage::keys;
 use crate::storage::scan::row_error;
 
@@ -45,93 +47,100 @@ enum TracedState {
     Waiting,
     Visible(u64),
     Leased(u64),
-    /// Released, and not visible again yet.
+    /// Nacked, and not visible again yet.
     Parked(u64),
     /// Acked, and kept for a rewind.
     Retained(u64),
     Gone,
 }
 
-impl QueueMachine {
-    /// The recorded events of the message `id` in this shard. Errors: the store failed, or a row is
-    /// damaged.
-    pub fn message_trace(
-        &self,
-        rows: &dyn RowSource,
-        id: MessageId,
-    ) -> Result<MessageTrace, StoreFailure> {
-        let (message_events, mut is_complete) =
-            self.read_indexed(rows, &keys::event_index(id, QueueId(0), 0), None)?;
-        let mut events_by_queue: BTreeMap<QueueId, Vec<QueueEvent>> = BTreeMap::new();
-        for event in message_events {
-            events_by_queue.entry(event.queue).or_default().push(event);
-        }
-        let mut merged = BTreeMap::new();
-        for (queue, message_events) in events_by_queue {
-            let first_number = message_events.first().map_or(0, |event| event.number);
-            let from = keys::event_index(MessageId(0), queue, first_number);
-            let (queue_events, has_read_all) = self.read_indexed(rows, &from, Some(queue))?;
-            is_complete = is_complete && has_read_all;
-            merged.insert(queue, VecDeque::from(merge(id, message_events, queue_events)));
-        }
-        Ok(MessageTrace { events: join_queues(merged), is_complete })
+/// The length of the prefix of the event index that selects a message id. Units: bytes.
+const MESSAGE_PREFIX_BYTES: usize = 9;
+/// The same for a message id and a queue.
+const MESSAGE_AND_QUEUE_PREFIX_BYTES: usize = 13;
+
+/// The recorded events of the message `id` in this shard. Errors: the store failed, or a row is damaged.
+pub(crate) fn trace_message(
+    queues: &Queues,
+    rows: &dyn RowSource,
+    id: MessageId,
+) -> Result<MessageTrace, StoreFailure> {
+    let from = keys::event_index(id, QueueId(0), 0);
+    let MessageTrace { events, mut is_complete } =
+        read_indexed(queues, rows, &from, MESSAGE_PREFIX_BYTES)?;
+    let mut events_by_queue: BTreeMap<QueueId, Vec<QueueEvent>> = BTreeMap::new();
+    for event in events {
+        events_by_queue.entry(event.queue).or_default().push(event);
     }
 
-    /// The events in the index from the key `from` on: those of one message, or those of `queue` as
-    /// a whole. The flag is false if the read limit cut the list short.
-    fn read_indexed(
-        &self,
-        rows: &dyn RowSource,
-        from: &[u8],
-        queue: Option<QueueId>,
-    ) -> Result<(Vec<QueueEvent>, bool), StoreFailure> {
-        // The key prefix to scan: 9 bytes select a message id, and 13 bytes also select the queue.
-        let prefix = from.get(..if queue.is_some() { 13 } else { 9 }).unwrap_or(from);
-        let (mut event_keys, mut failure, mut is_complete) = (Vec::new(), None, true);
-        rows.scan(from, &prefix_end(prefix), &mut |key, _| {
-            if event_keys.len() >= MAX_TRACE_EVENTS {
-                is_complete = false;
-                return false;
-            }
-            match keys::read_event_index(key) {
-                Ok(entry) => event_keys.push(entry),
-                Err(error) => failure = Some(row_error(key, error)),
-            }
-            failure.is_none()
-        })?;
-        failure.map_or(Ok(()), Err)?;
-        event_keys.retain(|(queue, number): &(QueueId, u64)| {
-            self.live_queue(*queue).is_some_and(|queue| *number >= queue.events.kept().start)
-        });
-        Ok((read_events(rows, &event_keys)?, is_complete))
+    // The events of a whole queue are indexed under the message id 0.
+    let mut merged = BTreeMap::new();
+    for (queue, message_events) in events_by_queue {
+        let first_number = message_events.first().map_or(0, |event| event.number);
+        let from = keys::event_index(MessageId(0), queue, first_number);
+        let of_queue = read_indexed(queues, rows, &from, MESSAGE_AND_QUEUE_PREFIX_BYTES)?;
+        is_complete &= of_queue.is_complete;
+        merged.insert(queue, VecDeque::from(merge(id, message_events, of_queue.events)));
+    }
+    Ok(MessageTrace { events: join_queues(merged), is_complete })
+}
+
+/// The events in the index from the key `from` on whose keys share its first `prefix_bytes`.
+fn read_indexed(
+    queues: &Queues,
+    rows: &dyn RowSource,
+    from: &[u8],
+    prefix_bytes: usize,
+) -> Result<MessageTrace, StoreFailure> {
+    let prefix = from.get(..prefix_bytes).unwrap_or(from);
+    let mut event_keys = Vec::new();
+    let mut failure = None;
+    let mut is_complete = true;
+    rows.scan(from, &prefix_end(prefix), &mut |key, _| {
+        if event_keys.len() >= MAX_TRACE_EVENTS {
+            is_complete = false;
+            return false;
+        }
+        match keys::read_event_index(key) {
+            Ok(entry) => event_keys.push(entry),
+            Err(error) => failure = Some(row_error(key, error)),
+        }
+        failure.is_none()
+    })?;
+    if let Some(failure) = failure {
+        return Err(failure);
     }
 
-    /// Events of `queue` from the time `from` on and before `before`, at most 128. `cursor` is
-    /// [`EventPage::next`] of the previous page. A missing queue has none. Errors: the store
-    /// failed, or a row is damaged.
-    pub fn events(
-        &self,
-        rows: &dyn RowSource,
-        queue: QueueId,
-        (from, before): (TimestampMs, TimestampMs),
+    // Events that were dropped may not be erased yet.
+    event_keys.retain(|(queue, number): &(QueueId, u64)| {
+        queues.live(*queue).is_some_and(|queue| *number >= queue.parts().events.kept().start)
+    });
+    Ok(MessageTrace { events: read_events(rows, &event_keys)?, is_complete })
+}
+
+impl QueueReader<'_> {
+    /// The events within `times`, at most 128. `cursor` is [`EventPage::next`] of the previous page.
+    pub(crate) fn events(
+        self,
+        times: Range<TimestampMs>,
         cursor: Option<u64>,
         limit: usize,
     ) -> Result<EventPage, StoreFailure> {
-        let Some(queue) = self.live_queue(queue) else { return Ok(EventPage::default()) };
+        let Self { queue, rows } = self;
+        let kept = queue.parts().events.kept();
         let first_number = match cursor {
-            Some(cursor) => cursor.max(queue.events.kept().start),
-            None => first_event_since(rows, queue, from)?,
+            Some(cursor) => cursor.max(kept.start),
+            None => first_event_since(rows, queue, times.start)?,
         };
-        let end = first_number
-            .saturating_add(u64::try_from(limit.min(MAX_LIST_ITEMS)).unwrap_or(0))
-            .min(queue.events.kept().end);
-        let numbers: Vec<_> = (first_number..end).map(|number| (queue.id, number)).collect();
+        let end = first_number.saturating_add(limit.min(MAX_LIST_ITEMS) as u64).min(kept.end);
+
+        let numbers: Vec<_> = (first_number..end).map(|number| (queue.id(), number)).collect();
         let mut events = read_events(rows, &numbers)?;
         let count = events.len();
-        events.retain(|event| event.time < before);
-        let has_more =
-            events.len() == count && end < queue.events.kept().end && first_number <= end;
-        Ok(EventPage { events, next: has_more.then_some(end) })
+        events.retain(|event| event.time < times.end);
+
+        let has_more = events.len() == count && end < kept.end && first_number <= end;
+        Ok(EventPage { events, next: if has_more { Some(end) } else { None } })
     }
 }
 
@@ -141,12 +150,12 @@ fn first_event_since(
     queue: &Queue,
     time: TimestampMs,
 ) -> Result<u64, StoreFailure> {
-    let (mut low, mut high) = (queue.events.kept().start, queue.events.kept().end);
+    let Range { start: mut low, end: mut high } = queue.parts().events.kept();
     while low < high {
         let middle = low.midpoint(high);
-        let event = read_events(rows, &[(queue.id, middle)])?.pop();
+        let event = read_events(rows, &[(queue.id(), middle)])?.pop();
         let is_before = event.is_none_or(|event| event.time < time);
-        if is_before { low = middle.saturating_add(1) } else { high = middle }
+        if is_before { low = middle.plus(1) } else { high = middle }
     }
     Ok(low)
 }
@@ -173,6 +182,7 @@ fn merge(
 ) -> Vec<QueueEvent> {
     let mut events: Vec<QueueEvent> = message_events.into_iter().chain(queue_events).collect();
     events.sort_unstable_by_key(|event| event.number);
+
     let mut state = TracedState::Gone;
     let mut merged = Vec::new();
     for event in events {
@@ -182,10 +192,12 @@ fn merge(
             state_after_queue_event(state, &event)
         };
         let Some(next_state) = next_state else { continue };
+
         // A purge deletes retained messages, too, but the trace of an acked message omits that.
         let is_hidden = event.message.is_none()
             && matches!(state, TracedState::Retained(_))
             && next_state == TracedState::Gone;
+
         state = next_state;
         if !is_hidden {
             merged.push(QueueEvent { message: Some(id), ..event });
@@ -211,7 +223,7 @@ fn state_after(state: TracedState, event: &QueueEvent) -> TracedState {
             TracedState::Leased(seq) | TracedState::Visible(seq) | TracedState::Parked(seq),
         ) if event.detail == 1 => TracedState::Retained(seq),
         (Kind::Delayed | Kind::HalfSent, _) => TracedState::Waiting,
-        (Kind::Released | Kind::Failed, TracedState::Leased(seq)) => TracedState::Parked(seq),
+        (Kind::Nacked | Kind::Failed, TracedState::Leased(seq)) => TracedState::Parked(seq),
         (
             Kind::DeadLettered
             | Kind::Redriven
@@ -230,7 +242,7 @@ fn state_after(state: TracedState, event: &QueueEvent) -> TracedState {
 /// The state of a message after an event of its whole queue. Returns `None` if the event does not
 /// apply to the message.
 fn state_after_queue_event(state: TracedState, event: &QueueEvent) -> Option<TracedState> {
-    let is_same_lane = |seq: u64| lane_of(seq) == lane_of(event.detail);
+    let lane = lane_of(event.detail);
     match (event.kind, state) {
         (
             EventKind::Purged,
@@ -240,12 +252,12 @@ fn state_after_queue_event(state: TracedState, event: &QueueEvent) -> Option<Tra
             | TracedState::Retained(_),
         ) => Some(TracedState::Gone),
         (EventKind::Expired, TracedState::Visible(seq))
-            if seq < event.detail && is_same_lane(seq) =>
+            if seq < event.detail && lane_of(seq) == lane =>
         {
             Some(TracedState::Gone)
         }
         (EventKind::Rewound, TracedState::Retained(seq))
-            if seq >= event.detail && is_same_lane(seq) =>
+            if seq >= event.detail && lane_of(seq) == lane =>
         {
             Some(TracedState::Visible(seq))
         }
@@ -260,26 +272,9 @@ fn state_after_queue_event(state: TracedState, event: &QueueEvent) -> Option<Tra
 fn join_queues(mut queues: BTreeMap<QueueId, VecDeque<QueueEvent>>) -> Vec<QueueEvent> {
     let mut events: Vec<QueueEvent> = Vec::new();
     let mut current_queue: Option<QueueId> = None;
-    loop {
-        let next_events = || queues.values().filter_map(VecDeque::front);
-        // With the same timestamp, a departure sorts before the arrival, and an arrival after the
-        // events that are left in its source.
-        let order = |event: &QueueEvent| {
-            let is_arrival = event.kind == EventKind::Arrived;
-            let source = event.other.filter(|_| is_arrival).and_then(|other| queues.get(&other));
-            (event.time, is_arrival, source.is_some_and(|left| !left.is_empty()), event.queue)
-        };
-        let in_current_queue =
-            next_events().filter(|event| Some(event.queue) == current_queue).map(order).next();
-        let next = in_current_queue.or_else(|| next_events().map(order).min());
-        let duplicates =
-            next_events().filter(|event| event.kind == EventKind::Duplicate).map(order);
-        let earlier_duplicate =
-            duplicates.min().filter(|duplicate| next.is_some_and(|next| duplicate.0 < next.0));
-        let Some((.., queue)) = earlier_duplicate.or(next) else { return events };
-        let Some(event) = queues.get_mut(&queue).and_then(VecDeque::pop_front) else {
-            return events;
-        };
+    while let Some(queue) = next_queue(&queues, current_queue) {
+        let Some(event) = queues.get_mut(&queue).and_then(VecDeque::pop_front) else { break };
+
         match event.kind {
             EventKind::Duplicate => {}
             EventKind::DeadLettered | EventKind::Redriven | EventKind::Moved => {
@@ -288,5 +283,43 @@ fn join_queues(mut queues: BTreeMap<QueueId, VecDeque<QueueEvent>>) -> Vec<Queue
             _ => current_queue = Some(queue),
         }
         events.push(event);
+    }
+    events
+}
+
+/// The order of events from different queues. With the same time, a departure sorts before the arrival, and an
+/// arrival after the events that are left in its source.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct EventOrder {
+    time: TimestampMs,
+    is_arrival: bool,
+    has_events_in_source: bool,
+    queue: QueueId,
+}
+
+impl EventOrder {
+    fn of(event: &QueueEvent, queues: &BTreeMap<QueueId, VecDeque<QueueEvent>>) -> Self {
+        let is_arrival = event.kind == EventKind::Arrived;
+        let source = event.other.and_then(|other| queues.get(&other));
+        let has_events_in_source = is_arrival && source.is_some_and(|left| !left.is_empty());
+        Self { time: event.time, is_arrival, has_events_in_source, queue: event.queue }
+    }
+}
+
+/// The queue whose first event comes next in a trace. `current` is the queue in which the message is.
+fn next_queue(
+    queues: &BTreeMap<QueueId, VecDeque<QueueEvent>>,
+    current: Option<QueueId>,
+) -> Option<QueueId> {
+    let first_events = queues.values().filter_map(VecDeque::front);
+    let next = match first_events.clone().find(|event| Some(event.queue) == current) {
+        Some(event) => EventOrder::of(event, queues),
+        None => first_events.clone().map(|event| EventOrder::of(event, queues)).min()?,
+    };
+
+    let duplicates = first_events.filter(|event| event.kind == EventKind::Duplicate);
+    match duplicates.map(|event| EventOrder::of(event, queues)).min() {
+        Some(duplicate) if duplicate.time < next.time => Some(duplicate.queue),
+        _ => Some(next.queue),
     }
 }

@@ -9,9 +9,9 @@
 //! entries.
 
 use bytes::Bytes;
-use tercet_machine::{RowSource, StoreFailure, Tagged, TimestampMs};
+use tercet_machine::{Count as _, RowSource, StoreFailure, Tagged, TimestampMs};
 
-use crate::history::peek::{MessageView, PeekState};
+use crate::history::peek::{MessageView, PeekState, QueueReader, read_half_messages};
 use crate::limits::{
     FULL_SEARCH_PAGE_BYTES, MAX_LIST_ITEMS, MAX_SEARCH_BODY_BYTES, MAX_SEARCH_ROWS,
     MAX_SEARCH_TEXT_BYTES,
@@ -19,12 +19,11 @@ use crate::limits::{
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::attributes::DeadLetterCount;
 use crate::model::delay::DelayKey;
-use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
+use crate::model::ids::{DeliveryNumber, MessageId};
 use crate::model::message::{Header, size};
 use crate::parts::in_flight::Lease;
 use crate::parts::waiting::parked::Parking;
 use crate::queue::state::Queue;
-use crate::shard::state::QueueMachine;
 
 /// The conditions of a search. A message matches if it meets all that are given.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,6 +56,15 @@ pub struct SearchFilter {
     pub attributes: Vec<Header>,
 }
 
+/// Which messages of a queue a search looks for.
+#[derive(Clone, Copy, Debug)]
+pub struct SearchQuery<'a> {
+    /// They are in this state.
+    pub state: PeekState,
+    /// They match this filter.
+    pub filter: &'a SearchFilter,
+}
+
 /// The last message that a search looked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum SearchCursor {
@@ -76,8 +84,10 @@ pub enum SearchCursor {
     #[bilrost(tag(5), message)]
     Parked {
         /// Its position.
+        #[bilrost(1)]
         seq: u64,
         /// What it waits for.
+        #[bilrost(2)]
         parking: Parking,
     },
 }
@@ -85,12 +95,14 @@ pub enum SearchCursor {
 tercet_machine::tagged_enum!(SearchCursor::Position(number));
 impl Tagged for SearchCursor {}
 
+/// A message with its cursor. The message is `None` if its row no longer exists, or if it does not match
+/// the filter.
+type Candidate = (SearchCursor, Option<MessageView>);
+
 /// The messages that a search looks at, before their bodies are read.
 #[derive(Clone, Debug, Default)]
 pub struct SearchCandidates {
-    /// Each message with its cursor. The message is `None` if its row no longer exists, or if it
-    /// does not match the filter.
-    messages: Vec<(SearchCursor, Option<MessageView>)>,
+    messages: Vec<Candidate>,
     /// Whether there may be more messages.
     has_more: bool,
 }
@@ -106,7 +118,7 @@ pub struct SearchPage {
 
 /// The state of a message that is in memory, not in its row.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct MessageState {
+pub(super) struct MessageState {
     seq: u64,
     attempts: DeliveryAttempts,
     /// The deadline of its lease, if it has one.
@@ -115,23 +127,23 @@ pub(crate) struct MessageState {
 
 impl MessageState {
     /// The state of the visible or retained message at the position `seq`.
-    pub(crate) fn without_lease(queue: &Queue, seq: u64) -> Self {
-        Self { seq, attempts: queue.attempts.get(seq), until: None }
+    pub(super) fn without_lease(queue: &Queue, seq: u64) -> Self {
+        Self { seq, attempts: queue.attempts_of(seq), until: None }
     }
 
-    pub(crate) fn of_parked(queue: &Queue, seq: u64, parking: Parking) -> Self {
-        let retry_at = queue.counters.dead_letter_retry_at;
+    pub(super) fn of_parked(queue: &Queue, seq: u64, parking: Parking) -> Self {
+        let retry_at = queue.dead_letter_retry_at();
         let until = if parking.is_dead_letter { parking.time.max(retry_at) } else { parking.time };
         Self { until: Some(until), ..Self::without_lease(queue, seq) }
     }
 
-    pub(crate) const fn of_lease(lease: &Lease) -> Self {
+    pub(super) const fn of_lease(lease: &Lease) -> Self {
         Self { seq: lease.seq, attempts: lease.attempts, until: Some(lease.deadline) }
     }
 }
 
 impl SearchCandidates {
-    /// The second phase of [`QueueMachine::search`]: reads bodies, and does not need the state
+    /// The second phase of [`crate::QueueMachine::search`]: reads bodies, and does not need the state
     /// machine. A body that was deleted since counts as empty.
     ///
     /// Errors: the store failed.
@@ -141,7 +153,9 @@ impl SearchCandidates {
         filter: &SearchFilter,
         limit: usize,
     ) -> Result<SearchPage, StoreFailure> {
-        let (mut messages, mut bytes, mut last_cursor) = (Vec::new(), 0_usize, None);
+        let mut messages = Vec::new();
+        let mut last_cursor = None;
+        let mut bytes = 0_usize;
         let mut page_bytes = 0_usize;
         for (cursor, view) in self.messages {
             let is_full =
@@ -149,12 +163,15 @@ impl SearchCandidates {
             if is_full || bytes >= MAX_SEARCH_BODY_BYTES {
                 return Ok(SearchPage { messages, next: last_cursor });
             }
+
             last_cursor = Some(cursor);
             let Some(view) = view else { continue };
+
             // Count the body even if the filter does not read it, because the caller reads the body
             // of each result.
             let body_bytes = usize::try_from(view.message.body_bytes).unwrap_or(usize::MAX);
-            bytes = bytes.saturating_add(body_bytes);
+            bytes.increase(body_bytes);
+
             if filter.body_contains.is_some() || !filter.attributes.is_empty() {
                 let body = rows.body(view.message.id.body())?.unwrap_or_default();
                 let wanted = filter.body_contains.as_deref().unwrap_or_default();
@@ -165,112 +182,109 @@ impl SearchCandidates {
                 }
             }
 
-            page_bytes = page_bytes.saturating_add(size(body_bytes, &view.message.headers));
+            page_bytes.increase(size(body_bytes, &view.message.headers));
             messages.push(view);
         }
-        Ok(SearchPage { messages, next: last_cursor.filter(|_| self.has_more) })
+
+        let next = if self.has_more { last_cursor } else { None };
+        Ok(SearchPage { messages, next })
+    }
+
+    /// Ends the first phase early, because the queue is gone.
+    pub(crate) const fn end(&mut self) {
+        self.has_more = false;
     }
 }
 
-impl QueueMachine {
-    /// Messages of `queue` in `state` that match `filter`, at most 128, after the cursor `after`. A
-    /// missing queue has none.
-    ///
-    /// Errors: the store failed, or a row is damaged.
-    pub fn search(
-        &self,
-        rows: &dyn RowSource,
-        queue: QueueId,
-        (state, filter): (PeekState, &SearchFilter),
-        after: Option<SearchCursor>,
-        limit: usize,
-    ) -> Result<SearchPage, StoreFailure> {
-        let mut candidates = SearchCandidates::default();
-        while self.add_candidates(rows, queue, (state, filter), after, limit, &mut candidates)? {}
-        candidates.search(rows, filter, limit)
-    }
-
-    /// One step of the first phase of [`Self::search`]: reads the rows of the next messages, at
-    /// most 128. Only this phase needs the state machine, and entries may be applied between its
-    /// steps. Returns whether another step is needed.
-    pub fn add_candidates(
-        &self,
-        rows: &dyn RowSource,
-        queue: QueueId,
-        (state, filter): (PeekState, &SearchFilter),
+impl QueueReader<'_> {
+    /// See [`crate::QueueMachine::add_candidates`].
+    pub(crate) fn add_candidates(
+        self,
+        state: PeekState,
+        filter: &SearchFilter,
         after: Option<SearchCursor>,
         limit: usize,
         candidates: &mut SearchCandidates,
     ) -> Result<bool, StoreFailure> {
-        candidates.has_more = false;
-        let Some(queue) = self.live_queue(queue) else { return Ok(false) };
         let matches_all = *filter == SearchFilter::default();
         let max_rows = if matches_all { limit.clamp(1, MAX_LIST_ITEMS) } else { MAX_SEARCH_ROWS };
         let step_rows = max_rows.saturating_sub(candidates.messages.len()).min(MAX_LIST_ITEMS);
         let after = candidates.messages.last().map(|(cursor, _)| *cursor).or(after);
-        let mut messages = self.read_after(rows, queue, state, after, step_rows)?;
+
+        candidates.has_more = false;
+        let mut messages = self.read_after(state, after, step_rows)?;
         for (_, view) in &mut messages {
             view.take_if(|view| !filter.matches(view));
         }
+
         candidates.has_more = messages.len() >= step_rows;
         candidates.messages.append(&mut messages);
         Ok(candidates.has_more && candidates.messages.len() < max_rows)
     }
 
     /// The next messages in `state`, at most `max_rows`.
-    pub(crate) fn read_after(
-        &self,
-        rows: &dyn RowSource,
-        queue: &Queue,
+    pub(super) fn read_after(
+        self,
         state: PeekState,
         after: Option<SearchCursor>,
         max_rows: usize,
-    ) -> Result<Vec<(SearchCursor, Option<MessageView>)>, StoreFailure> {
+    ) -> Result<Vec<Candidate>, StoreFailure> {
+        let queue = self.queue;
         let next_position = match after {
             Some(SearchCursor::Position(seq)) => seq.saturating_add(1),
             _ => 0,
         };
-        let at_positions = |seqs: Vec<u64>| {
-            let states = seqs
-                .into_iter()
-                .map(|seq| (SearchCursor::Position(seq), MessageState::without_lease(queue, seq)));
-            self.read_views(rows, queue.id, states.collect())
-        };
+
         match state {
-            PeekState::Visible => at_positions(queue.visible_from(next_position, max_rows)),
-            PeekState::Rewindable => at_positions(queue.retained.list(next_position, max_rows)),
-            PeekState::Leased => self.read_views(
-                rows,
-                queue.id,
-                list_leases(queue, after, |lease| !lease.is_in_transit, max_rows),
-            ),
-            PeekState::Half => {
-                let first = match after {
-                    Some(SearchCursor::Half(id)) => id.plus(1),
-                    _ => MessageId(0),
-                };
-                let half_messages = queue.half_messages.iter_from(first).take(max_rows);
-                let views = self.read_half_messages(
-                    rows,
-                    queue.id,
-                    half_messages.map(|(id, half)| (id, half.deadline)),
-                )?;
-                let cursor = |view: &MessageView| SearchCursor::Half(view.message.id);
-                Ok(views.into_iter().map(|view| (cursor(&view), Some(view))).collect())
+            PeekState::Visible => {
+                self.read_at_positions(queue.visible_from(next_position, max_rows))
             }
-            PeekState::Delayed => self.read_delayed_after(rows, queue, after, max_rows),
+            PeekState::Rewindable => {
+                self.read_at_positions(queue.parts().retained.list(next_position, max_rows))
+            }
+            PeekState::Leased => {
+                self.read_views(list_leases(queue, after, |lease| !lease.is_in_transit, max_rows))
+            }
+            PeekState::Half => self.read_half_after(after, max_rows),
+            PeekState::Delayed => self.read_delayed_after(after, max_rows),
         }
+    }
+
+    /// Reads visible or retained messages.
+    fn read_at_positions(self, seqs: Vec<u64>) -> Result<Vec<Candidate>, StoreFailure> {
+        let states = seqs
+            .into_iter()
+            .map(|seq| (SearchCursor::Position(seq), MessageState::without_lease(self.queue, seq)));
+        self.read_views(states.collect())
+    }
+
+    fn read_half_after(
+        self,
+        after: Option<SearchCursor>,
+        max_rows: usize,
+    ) -> Result<Vec<Candidate>, StoreFailure> {
+        let first = match after {
+            Some(SearchCursor::Half(id)) => id.plus(1),
+            _ => MessageId(0),
+        };
+
+        let half_messages = self.queue.parts().half_messages.iter_from(first).take(max_rows);
+        let next_checks = half_messages.map(|(id, half)| (id, half.deadline));
+        let views = read_half_messages(self.rows, self.queue.id(), next_checks)?;
+        Ok(views
+            .into_iter()
+            .map(|view| (SearchCursor::Half(view.message.id), Some(view)))
+            .collect())
     }
 
     /// Waiting messages: first those in transit, then the parked ones, then those that were sent with
     /// a delay.
     fn read_delayed_after(
-        &self,
-        rows: &dyn RowSource,
-        queue: &Queue,
+        self,
         after: Option<SearchCursor>,
         max_rows: usize,
-    ) -> Result<Vec<(SearchCursor, Option<MessageView>)>, StoreFailure> {
+    ) -> Result<Vec<Candidate>, StoreFailure> {
+        let Self { queue, rows } = self;
         let mut states = Vec::new();
         let mut first_delayed = DelayKey::default();
         match after {
@@ -281,15 +295,16 @@ impl QueueMachine {
                 states.extend(list_parked(queue, Some((seq, parking))).take(max_rows));
             }
             _ => {
-                if queue.leases.in_transit() > 0 {
+                if queue.in_transit() > 0 {
                     states = list_leases(queue, after, |lease| lease.is_in_transit, max_rows);
                 }
-                states.extend(list_parked(queue, None).take(max_rows.saturating_sub(states.len())));
+                states.extend(list_parked(queue, None).take(max_rows.minus(states.len())));
             }
         }
-        let mut messages = self.read_views(rows, queue.id, states)?;
-        let remaining = max_rows.saturating_sub(messages.len());
-        for (key, row) in queue.waiting.delays.read_from(rows, first_delayed, remaining)? {
+
+        let mut messages = self.read_views(states)?;
+        let remaining = max_rows.minus(messages.len());
+        for (key, row) in queue.parts().delays.read_from(rows, first_delayed, remaining)? {
             messages.push((SearchCursor::Delayed(key), Some(MessageView::of_delayed(row))));
         }
         Ok(messages)
@@ -297,15 +312,14 @@ impl QueueMachine {
 
     /// Reads the rows of messages with positions. Each result keeps the value `T` that the caller
     /// passed with the message.
-    pub(crate) fn read_views<T>(
-        &self,
-        rows: &dyn RowSource,
-        queue: QueueId,
+    pub(super) fn read_views<T>(
+        self,
         states: Vec<(T, MessageState)>,
     ) -> Result<Vec<(T, Option<MessageView>)>, StoreFailure> {
         let seqs: Vec<u64> = states.iter().map(|(_, state)| state.seq).collect();
-        let messages = self.messages(rows, queue, &seqs)?;
-        let view = |((tag, state), message): ((T, MessageState), Option<_>)| {
+        let messages = self.queue.read_messages(self.rows, &seqs)?;
+
+        let views = states.into_iter().zip(messages).map(|((tag, state), message)| {
             let MessageState { attempts, until, seq } = state;
             (
                 tag,
@@ -316,8 +330,8 @@ impl QueueMachine {
                     position: Some(seq),
                 }),
             )
-        };
-        Ok(states.into_iter().zip(messages).map(view).collect())
+        });
+        Ok(views.collect())
     }
 }
 
@@ -325,7 +339,7 @@ fn list_parked(
     queue: &Queue,
     after: Option<(u64, Parking)>,
 ) -> impl Iterator<Item = (SearchCursor, MessageState)> {
-    queue.waiting.parked.after(after).map(|(seq, parking)| {
+    queue.parts().parked.after(after).map(|(seq, parking)| {
         (SearchCursor::Parked { seq, parking }, MessageState::of_parked(queue, seq, parking))
     })
 }
@@ -341,7 +355,7 @@ fn list_leases(
         Some(SearchCursor::Delivery(delivery)) => delivery,
         _ => DeliveryNumber(0),
     };
-    let leases = queue.leases.after(last).filter(|(_, lease)| matches(lease));
+    let leases = queue.parts().leases.after(last).filter(|(_, lease)| matches(lease));
     let states = leases.map(|(delivery, lease)| {
         (SearchCursor::Delivery(delivery), MessageState::of_lease(&lease))
     });
@@ -351,10 +365,10 @@ fn list_leases(
 impl SearchFilter {
     /// Whether a message matches all conditions except those on its body and attributes.
     fn matches(&self, view: &MessageView) -> bool {
-        let (message, attempts) = (&view.message, &view.attempts);
+        let MessageView { message, attempts, .. } = view;
         let origin = message.origin.as_ref();
         let reason = origin.and_then(|origin| origin.reason);
-        let is_from = |name: &String| origin.is_some_and(|origin| origin.name == *name);
+
         self.id.is_none_or(|id| message.id == id)
             && self.header.as_ref().is_none_or(|header| message.headers.contains(header))
             && self.sent_from.is_none_or(|from| message.sent >= from)
@@ -362,7 +376,10 @@ impl SearchFilter {
             && self.sent_before.is_none_or(|before| message.sent < before)
             && attempts.received >= self.min_received
             && attempts.failed >= self.min_failed
-            && self.origin.as_ref().is_none_or(is_from)
+            && self
+                .origin
+                .as_ref()
+                .is_none_or(|name| origin.is_some_and(|origin| origin.name == *name))
             && self.tenant.as_ref().is_none_or(|tenant| message.effective_tenant() == tenant)
             && self.group.as_ref().is_none_or(|group| message.group == *group)
             && self.reason.is_none_or(|wanted| reason == Some(wanted))

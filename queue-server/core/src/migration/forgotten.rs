@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  recovered target                                             every other shard
-//!   holds records for unknown queues ── Forgotten ────────────> finds what it has handed over since
+//!   delays records for unknown queues ─ Forgotten ────────────> finds what it has handed over since
 //!   creates the queue again <────────── Reminder ───────────────┤
 //!   takes the records <──────────────── Reminded ───────────────┘
 //! ```
@@ -10,7 +10,7 @@
 //! record only because it does not know the queue. What the lost replicas had taken is gone, and is
 //! counted as a gap. Everything else arrives.
 //!
-//! These records use stream 0, so they never wait behind those that are held.
+//! These records use stream 0, so they never wait behind those that are delayed.
 
 use tercet_machine::{Context, Destination, Layout as _, OutboxStream, Rows, ShardId};
 
@@ -18,44 +18,45 @@ use crate::commands::directory_records::ToDirectory;
 use crate::commands::migration::MigrationMessage;
 use crate::commands::outbox_record::OutboxRecord;
 use crate::limits::MAX_ASSIGNED_QUEUE_ID;
+use crate::migration::error::RecordDelayed;
+use crate::migration::phases::IncomingMigration;
+use crate::migration::state::Migrator;
 use crate::model::handover::Handover;
 use crate::model::ids::QueueId;
-use crate::shard::migrations::IncomingMigration;
-use crate::shard::resume::{advance_deliveries, skip_sequences};
-use crate::shard::state::QueueMachine;
+use crate::queue::migration::MigrationTarget;
 
-impl QueueMachine {
+impl Migrator<'_> {
     /// Asks `peers` what this shard has forgotten. Must be called before its ids are advanced.
-    pub(crate) fn ask_for_reminders(&mut self, peers: Vec<ShardId>, rows: &mut Rows) {
-        self.change_row(rows, |row| {
-            // An earlier recovery may still wait for its answers.
-            if row.awaited_shards.is_empty() {
-                row.last_known_queue = row.last_queue;
-            }
-            row.awaited_shards.clone_from(&peers);
-        });
+    pub(crate) fn ask_for_reminders(&mut self, peers: &[ShardId], rows: &mut Rows) {
+        self.queues.await_shards(peers, rows);
+
         if peers.is_empty() {
             ToDirectory::Recovered {}.post(rows);
         }
         for peer in peers {
-            self.ask_if_awaited(peer, rows);
+            self.ask_if_awaited(*peer, rows);
         }
     }
 
     /// Asks `peer` for its reminders, unless it has answered.
     pub(crate) fn ask_if_awaited(&self, peer: ShardId, rows: &mut Rows) {
-        if self.row.awaited_shards.contains(&peer) {
-            post(peer, MigrationMessage::Forgotten { last_known: self.row.last_known_queue }, rows);
+        if self.queues.awaited_shards().contains(&peer) {
+            post(
+                peer,
+                MigrationMessage::Forgotten { last_known: self.queues.last_known_queue() },
+                rows,
+            );
         }
     }
 
     /// Tells `peer` of the queues that it has taken over since it assigned `last_known`.
     pub(super) fn remind(&self, peer: ShardId, last_known: QueueId, rows: &mut Rows) {
-        let forgotten = self.outgoing.values().filter(|migration| {
+        let forgotten = self.migrations.outgoing.values().filter(|migration| {
             migration.to == peer
                 && !migration.is_name_freed
                 && is_assigned_after(migration.target, last_known)
         });
+
         for migration in forgotten {
             if let Some(handover) = migration.handover.clone() {
                 post(peer, MigrationMessage::Reminder { target: migration.target, handover }, rows);
@@ -74,34 +75,34 @@ impl QueueMachine {
         target: QueueId,
         Handover { queue: request, next_delivery }: Handover,
         rows: &mut Rows,
-    ) -> Result<(), String> {
+    ) -> Result<(), RecordDelayed> {
         let name = &request.name;
-        let existing = self.queue_id(name).or_else(|| self.incoming_queue_id(name));
-        if !self.row.awaited_shards.contains(&from) || existing == Some(target) {
+        let existing = self.migrations.named_or_incoming(self.queues, name);
+        if !self.queues.awaited_shards().contains(&from) || existing == Some(target) {
             return Ok(());
         }
-        let earlier = existing.and_then(|id| self.incoming.get(&id)).copied();
-        let is_leaving = self.outgoing.get(name).is_some_and(|it| it.phase.is_running());
+
+        let earlier = existing.and_then(|id| self.migrations.incoming(id));
+        let is_leaving = self.migrations.outgoing.get(name).is_some_and(|it| it.phase.is_running());
         if is_leaving || earlier.is_some_and(|migration| migration.from != from) {
-            return Err("another migration of the queue has not ended".to_owned());
+            return Err(RecordDelayed::OtherMigrationRunning);
         }
-        let is_open = self.queue_id(name).is_some();
+
+        let is_open = self.queues.id_of(name).is_some();
         let migration = IncomingMigration {
             is_open,
             is_merge: is_open,
             forgotten_id: Some(target),
             ..IncomingMigration::new(from, request.revision)
         };
+
         // With the time of the cutover, the queue counts as older than wherever it has gone since.
         let modified = request.sent_at;
         let id = existing.unwrap_or_else(|| self.add_target(context, request, modified, rows));
-        self.change_queue(id, |queue| {
-            queue.lanes.begin_arrival();
-            // Clients may hold receipts and sequence numbers of the forgotten queue.
-            let next_delivery = advance_deliveries(next_delivery, context.now.0);
-            queue.counters.next_delivery = queue.counters.next_delivery.max(next_delivery);
-            skip_sequences(&mut queue.counters.totals, context.now);
+        self.queues.change(id, |queue| {
+            MigrationTarget::of(queue).begin_arrival_again(next_delivery, context.now);
         });
+
         self.put_incoming(id, migration, rows);
         if is_open {
             self.publish_target(context, id, 0, rows);
@@ -112,31 +113,31 @@ impl QueueMachine {
 
     /// After the last answer this shard knows its queues, and the directory can check their names.
     pub(super) fn stop_awaiting(&mut self, peer: ShardId, rows: &mut Rows) {
-        if self.row.awaited_shards == [peer] {
+        if self.queues.awaited_shards() == [peer] {
             ToDirectory::Recovered {}.post(rows);
         }
-        self.change_row(rows, |row| row.awaited_shards.retain(|shard| *shard != peer));
+        self.queues.stop_awaiting(peer, rows);
     }
 
-    /// The queue that is arriving from `from`, and that this knows as `target`.
+    /// The queue that is arriving from `from`, and which that shard knows as `target`.
     pub(super) fn resolve_target(&self, from: ShardId, target: QueueId) -> Option<QueueId> {
-        let is_meant = |(id, migration): &(&QueueId, &IncomingMigration)| {
-            migration.from == from && migration.forgotten_id.unwrap_or(**id) == target
-        };
-        let usual = self.incoming.get_key_value(&target).filter(is_meant);
-        usual.or_else(|| self.incoming.iter().find(is_meant)).map(|(id, _)| *id)
+        let usual = self.migrations.incoming.get_key_value(&target);
+        let mut candidates = usual.into_iter().chain(&self.migrations.incoming);
+        let (id, _) = candidates
+            .find(|(id, it)| it.from == from && it.forgotten_id.unwrap_or(**id) == target)?;
+        Some(*id)
     }
 
-    /// Whether a record for an unknown queue can be dropped, because that queue was deleted.
-    pub(super) fn check_not_awaited(&self, from: ShardId) -> Result<(), String> {
-        if self.row.awaited_shards.contains(&from) {
-            return Err("this shard was recovered, and may have forgotten the queue".to_owned());
+    /// Checks that a record for an unknown queue can be dropped, because that queue was deleted.
+    pub(super) fn check_not_awaited(&self, from: ShardId) -> Result<(), RecordDelayed> {
+        if self.queues.awaited_shards().contains(&from) {
+            return Err(RecordDelayed::AwaitingReminder);
         }
         Ok(())
     }
 }
 
-/// Ids are assigned in a circle, so a much lower one is later too.
+/// Ids wrap around, so a much lower one is later too.
 const fn is_assigned_after(id: QueueId, other: QueueId) -> bool {
     id.0 > other.0 || other.0.abs_diff(id.0) > MAX_ASSIGNED_QUEUE_ID / 2
 }

@@ -22,12 +22,14 @@ use tercet_machine::{Context, Destination, Layout as _, Rows, ShardId, Timestamp
 use crate::commands::directory_records::FromDirectory;
 use crate::commands::migration::{Claim, MigrationMessage};
 use crate::commands::outbox_record::OutboxRecord;
+use crate::migration::error::RecordDelayed;
+use crate::migration::phases::IncomingMigration;
+use crate::migration::state::Migrator;
 use crate::model::ids::QueueId;
-use crate::shard::migrations::IncomingMigration;
-use crate::shard::state::QueueMachine;
-use crate::transfer::local::outbox_stream;
+use crate::queue::migration::MigrationTarget;
+use crate::shard::outbox::outbox_stream;
 
-impl QueueMachine {
+impl Migrator<'_> {
     /// Tells `shard` that the queue `id` is here.
     pub(crate) fn post_claim(
         &self,
@@ -36,14 +38,15 @@ impl QueueMachine {
         shard: ShardId,
         rows: &mut Rows,
     ) {
-        let Some(queue) = self.live_queue(id) else { return };
-        let name = queue.definition.name.clone();
+        let Some(queue) = self.queues.live(id) else { return };
+        let name = queue.name().to_owned();
         let to = Destination { shard, stream: outbox_stream(&name) };
+
         let claim = MigrationMessage::Claim(Claim {
             name,
-            modified: queue.definition.modified,
-            revision: self.row.last_revision.max(now.0),
-            created: queue.definition.created,
+            modified: queue.definition().modified,
+            revision: self.queues.current_revision(now),
+            created: queue.definition().created,
         });
         rows.post(to, OutboxRecord::Migration(claim).to_bytes());
     }
@@ -57,27 +60,34 @@ impl QueueMachine {
         from: ShardId,
         Claim { name, modified, revision, created }: Claim,
         rows: &mut Rows,
-    ) -> Result<(), String> {
-        let Some(id) = self.queue_id(&name).or_else(|| self.incoming_queue_id(&name)) else {
-            if let Some(shard) = self.migrated_to(&name).filter(|shard| *shard != from) {
-                FromDirectory::Located { name, shard }.post(from, rows);
+    ) -> Result<(), RecordDelayed> {
+        let Some(id) = self.migrations.named_or_incoming(self.queues, &name) else {
+            if let Some(redirect) = self.migrations.redirect(&name)
+                && redirect.to != from
+            {
+                FromDirectory::Located { name, shard: redirect.to }.post(from, rows);
             }
             return Ok(());
         };
-        match self.incoming.get(&id) {
+
+        match self.migrations.incoming.get(&id) {
             Some(migration) if migration.from == from => return Ok(()),
-            Some(_) => return Err("the queue is still arriving from another shard".to_owned()),
+            Some(_) => return Err(RecordDelayed::StillArriving),
             None => {}
         }
-        if self.live_queue(id).is_some_and(|queue| queue.definition.modified < modified) {
+
+        // The queue here is the older one, so it is the stray.
+        if self.queues.live(id).is_some_and(|queue| queue.definition().modified < modified) {
             self.post_claim(context.now, id, from, rows);
             return Ok(());
         }
-        self.cancel_migration_of(context.now, id, rows);
-        let is_merge = self.live_queue(id).is_some_and(|queue| queue.definition.created != created);
+
+        self.cancel_if_running(context.now, id, rows);
+        let is_merge =
+            self.queues.live(id).is_some_and(|queue| queue.definition().created != created);
         let migration =
             IncomingMigration { is_open: true, is_merge, ..IncomingMigration::new(from, revision) };
-        self.change_queue(id, |queue| queue.lanes.begin_arrival());
+        self.queues.change(id, |queue| MigrationTarget::of(queue).begin_arrival());
         self.put_incoming(id, migration, rows);
         self.publish_target(context, id, 0, rows);
         self.post_arriving(id, migration, rows);

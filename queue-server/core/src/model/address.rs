@@ -16,8 +16,10 @@ use crate::model::refusal::Refusal;
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct QueueAddress {
     /// The shard of the queue. `None` means the shard in which the address is stored.
+    #[bilrost(1)]
     pub shard: Option<ShardId>,
     /// The queue's name.
+    #[bilrost(2)]
     pub queue: String,
 }
 
@@ -61,11 +63,16 @@ impl QueueAddress {
     }
 }
 
-/// Checks that `shard` may hold queues: it must not be the shard of the directory, and its number
+/// Checks that `shard` may contain queues: it must not be the shard of the directory, and its number
 /// must fit into a message id. `None`, which means this shard, always passes.
+///
+/// Refuses: `ShardOutOfRange`.
 pub(crate) fn check_shard(shard: Option<ShardId>) -> Result<(), Refusal> {
-    let fits = |shard: ShardId| shard != ShardId::DIRECTORY && shard.0 >> SHARD_BITS == 0;
-    Refusal::ShardOutOfRange.unless(shard.is_none_or(fits))
+    let Some(shard) = shard else { return Ok(()) };
+    if shard == ShardId::DIRECTORY || shard.0 >> SHARD_BITS != 0 {
+        return Err(Refusal::ShardOutOfRange);
+    }
+    Ok(())
 }
 
 impl core::fmt::Display for BlockedReason {

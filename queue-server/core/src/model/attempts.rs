@@ -7,12 +7,16 @@ use tercet_machine::{Tagged, TimestampMs};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct DeliveryAttempts {
     /// How often the message was received. Deliveries that never reached the client do not count.
+    #[bilrost(1)]
     pub received: u32,
-    /// How often it was released as failed, or its lease expired.
+    /// How often it was nacked as failed, or its lease expired.
+    #[bilrost(2)]
     pub failed: u32,
     /// When it was first received.
+    #[bilrost(3)]
     pub first_received: TimestampMs,
-    /// Whether a subscription has failed to deliver it in a way that no retry can mend.
+    /// Whether a subscription has failed to deliver it permanently, so that a retry would not help.
+    #[bilrost(4)]
     pub is_rejected: bool,
 }
 
@@ -27,6 +31,7 @@ impl DeliveryAttempts {
 
     /// These attempts without the last receive, for a delivery that never reached the client.
     pub(crate) fn undo_receive(self) -> Self {
+        // The clamp is intended: a migration may have brought a lease with any attempts.
         match self.received.saturating_sub(1) {
             0 => Self::default(),
             received => Self { received, ..self },
@@ -35,11 +40,13 @@ impl DeliveryAttempts {
 
     /// As [`Self::undo_receive`], after the lease of that delivery has expired.
     pub(crate) fn undo_expired_receive(self) -> Self {
+        // The clamp is intended: the lease may have ended with a nack, which need not be a failure.
         Self { failed: self.failed.saturating_sub(1), ..self }.undo_receive()
     }
 
-    /// Whether a delivery before the present one has ended without a failure.
-    pub(crate) const fn was_released_before(self) -> bool {
+    /// Whether a delivery before the current one was nacked without counting as a failure.
+    pub(crate) const fn was_nacked_before(self) -> bool {
+        // The clamp is intended: a migration may have brought more failures than receives.
         self.received.saturating_sub(self.failed) > 1
     }
 

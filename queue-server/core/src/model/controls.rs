@@ -1,6 +1,6 @@
 //! The attributes that control delivery: limits, pauses and backoff. `throttle` enforces the limits.
 
-use tercet_machine::mix_bits;
+use tercet_machine::{Count as _, mix_bits};
 
 use crate::limits::{MAX_BACKOFF_MS, MAX_RATE_COUNT, MAX_RATE_PERIOD_S};
 
@@ -8,8 +8,10 @@ use crate::limits::{MAX_BACKOFF_MS, MAX_RATE_COUNT, MAX_RATE_PERIOD_S};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct Rate {
     /// Deliveries, or 0 for no limit.
+    #[bilrost(1)]
     pub count: u32,
     /// Units: seconds.
+    #[bilrost(2)]
     pub period_s: u32,
 }
 
@@ -17,19 +19,24 @@ pub struct Rate {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct Backoff {
     /// The first wait, or 0 for none. Units: milliseconds.
+    #[bilrost(1)]
     pub min_ms: u32,
     /// The longest wait. Units: milliseconds.
+    #[bilrost(2)]
     pub max_ms: u32,
 }
 
-/// The limits of one tenant. What is `None` is as for the other tenants.
+/// The limits of one tenant. A field that is `None` has the same value as for all other tenants.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct TenantLimits {
     /// See [`crate::Attributes::tenant_max_in_flight`].
+    #[bilrost(1)]
     pub max_in_flight: Option<u32>,
     /// See [`crate::Attributes::tenant_max_rate`].
+    #[bilrost(2)]
     pub max_rate: Option<Rate>,
     /// Whether none of its messages is delivered.
+    #[bilrost(3)]
     pub is_paused: bool,
 }
 
@@ -51,14 +58,16 @@ impl Backoff {
             || (self.min_ms > 0 && (self.min_ms..=MAX_BACKOFF_MS).contains(&self.max_ms))
     }
 
-    /// The wait after `failures` failed deliveries, from 1 on. Jitter adds up to a quarter, so at the
-    /// longest wait it takes off up to a fifth. Units: milliseconds.
+    /// The wait after `failures` failed deliveries, from 1 on. It doubles with each failure. Jitter adds up to a
+    /// quarter; at the longest wait it subtracts up to a fifth instead. Units: milliseconds.
     pub(crate) fn wait_ms(self, failures: u32, seed: u64) -> u64 {
-        let (min, max) = (u64::from(self.min_ms), u64::from(self.max_ms));
+        let min = u64::from(self.min_ms);
+        let max = u64::from(self.max_ms);
         let doubled = min.saturating_mul(2_u64.saturating_pow(failures.saturating_sub(1)));
+
         let high = doubled.saturating_add(doubled / 4).min(max);
-        let low = high.saturating_sub(high / 5).max(min);
-        let jitter = mix_bits(seed).checked_rem(high.saturating_sub(low).saturating_add(1));
-        low.saturating_add(jitter.unwrap_or(0))
+        let low = high.minus(high / 5).max(min);
+        let jitter = mix_bits(seed).checked_rem(high.saturating_sub(low).plus(1));
+        low.plus(jitter.unwrap_or(0))
     }
 }

@@ -11,12 +11,16 @@ use crate::model::message::MessageRow;
 pub struct DelayKey {
     /// The queue's delay generation when the message was sent. A purge starts a new generation, so
     /// a message of an older one was purged.
+    #[bilrost(1)]
     pub generation: u32,
     /// The lane to which the message will be appended.
+    #[bilrost(2)]
     pub lane: u32,
     /// When the delay ends.
+    #[bilrost(3)]
     pub due: TimestampMs,
     /// The message.
+    #[bilrost(4)]
     pub id: MessageId,
 }
 
@@ -29,11 +33,13 @@ impl DelayKey {
     }
 }
 
-/// The time was set back.
+/// A step by which the time of a shard was set back, because it had been ahead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct SetBack {
     /// The wrong time.
+    #[bilrost(1)]
     from: TimestampMs,
+    #[bilrost(2)]
     by_ms: u64,
 }
 
@@ -46,16 +52,20 @@ impl SetBack {
     /// The set-back that another shard had not made when it sent a record, if there is one.
     pub(crate) fn missed_at(sent_at: TimestampMs, now: TimestampMs) -> Option<Self> {
         let ahead_ms = sent_at.since(now);
-        (ahead_ms > MAX_SHARD_TIME_DIFFERENCE_MS).then(|| Self::new(now, ahead_ms))
+        if ahead_ms <= MAX_SHARD_TIME_DIFFERENCE_MS {
+            return None;
+        }
+        Some(Self::new(now, ahead_ms))
     }
 
     /// Whether a delay began at the wrong time. A date that the sender has chosen stays.
     pub(crate) fn is_misdated(self, row: &MessageRow, now: TimestampMs) -> bool {
-        now < row.sent
-            && row.sent <= self.from.min(row.enqueued)
-            && row.deliver_at != row.enqueued
-            && (row.group.is_empty()
-                || row.enqueued.since(row.sent) <= MAX_CORRECTED_GROUP_DELAY_MS)
+        let was_sent_at_wrong_time = now < row.sent && row.sent <= self.from.min(row.enqueued);
+        let has_chosen_date = row.deliver_at == row.enqueued;
+        let is_long_group_delay =
+            !row.group.is_empty() && row.enqueued.since(row.sent) > MAX_CORRECTED_GROUP_DELAY_MS;
+
+        was_sent_at_wrong_time && !has_chosen_date && !is_long_group_delay
     }
 
     /// Whether this due time of a message group is probably a wrong one.

@@ -14,15 +14,15 @@ pub enum EventKind {
     Sent = 1,
     /// Sent with a delay. Detail: when the delay ends.
     Delayed = 2,
-    /// Became visible after a delay or a release. Detail: its position.
+    /// Became visible after a delay or a nack. Detail: its position.
     Visible = 3,
     /// Received. Detail: the receipt.
     Received = 4,
     /// Its lease was extended or shortened. Detail: the new deadline.
     Extended = 5,
-    /// Released, not as a failure. Detail: the delay in milliseconds.
-    Released = 6,
-    /// Released as a failure. Detail: the delay in milliseconds.
+    /// Nacked (the API calls it released), not as a failure. Detail: the delay in milliseconds.
+    Nacked = 6,
+    /// Nacked as a failure. Detail: the delay in milliseconds.
     Failed = 7,
     /// Its lease expired. Detail: the receipt.
     LeaseEnded = 8,
@@ -88,12 +88,17 @@ pub struct QueueEvent {
 /// An event without its number. This is also the value of its row.
 #[derive(Clone, Copy, Debug, bilrost::Message)]
 pub(crate) struct NewEvent {
+    #[bilrost(1)]
     pub(crate) time: TimestampMs,
     /// The message, or 0 for an event of the whole queue.
+    #[bilrost(2)]
     pub(crate) id: MessageId,
+    #[bilrost(3)]
     pub(crate) kind: EventKind,
+    #[bilrost(4)]
     pub(crate) detail: u64,
     /// The queue that the message came from or moved to, or 0 if there is none in this shard.
+    #[bilrost(5)]
     pub(crate) other: QueueId,
 }
 
@@ -120,7 +125,8 @@ impl NewEvent {
 
     pub(crate) fn into_event(self, queue: QueueId, number: u64) -> QueueEvent {
         let Self { time, id, kind, detail, other } = self;
-        let (message, other) = ((id.0 != 0).then_some(id), (other.0 != 0).then_some(other));
+        let message = if id == MessageId(0) { None } else { Some(id) };
+        let other = if other == QueueId(0) { None } else { Some(other) };
         QueueEvent { queue, number, time, message, kind, detail, other }
     }
 }

@@ -1,4 +1,4 @@
-//! Flows: the ways on which messages enter a queue, or leave for a URL, without a call of their own.
+//! Flows: the routes by which messages enter a queue, or are pushed to a URL, without a client's call.
 //!
 //! Permissions are checked when a flow is made or changed. It outlives its creator, and only a person pauses it.
 
@@ -8,8 +8,10 @@ use core::fmt;
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct Creator {
     /// The id of the key pair or role. Empty if the server needs no credentials.
+    #[bilrost(1)]
     pub credential: String,
     /// The name of that key pair, or who had assumed that role. May be empty.
+    #[bilrost(2)]
     pub person: String,
 }
 

@@ -1,4 +1,4 @@
-//! The form in which commands and rows hold the idempotency key of a call.
+//! The form in which commands and rows store the idempotency key of a call.
 
 use sha2::{Digest as _, Sha256};
 
@@ -9,9 +9,9 @@ use crate::model::refusal::Refusal;
 /// so the replicas neither hash nor copy its text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Message)]
 pub struct IdempotencyKey {
-    #[bilrost(encoding(fixed))]
+    #[bilrost(tag(1), encoding(fixed))]
     high: u64,
-    #[bilrost(encoding(fixed))]
+    #[bilrost(tag(2), encoding(fixed))]
     low: u64,
 }
 
@@ -20,14 +20,20 @@ impl IdempotencyKey {
     ///
     /// Refuses: `DedupIdOutOfRange` if the text has more than 128 bytes.
     pub fn parse(text: &str) -> Result<Option<Self>, Refusal> {
-        Refusal::DedupIdOutOfRange.unless(text.len() <= MAX_DEDUP_ID_BYTES)?;
-        Ok((!text.is_empty()).then(|| Self::of(text)))
+        if text.len() > MAX_DEDUP_ID_BYTES {
+            return Err(Refusal::DedupIdOutOfRange);
+        }
+        if text.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Self::of(text)))
     }
 
     /// The key with this text, whatever its length.
     pub fn of(text: &str) -> Self {
         let digest = Sha256::digest(text);
-        let mut words = digest.as_chunks().0.iter().copied().map(u64::from_be_bytes);
+        let (words, _) = digest.as_chunks();
+        let mut words = words.iter().copied().map(u64::from_be_bytes);
         Self { high: words.next().unwrap_or_default(), low: words.next().unwrap_or_default() }
     }
 

@@ -6,12 +6,12 @@
 //! ```
 //!
 //! Each queue has its own counter, so its messages get consecutive ids even if sends to other
-//! queues come in between. Memory can then hold the ids of a long backlog as a single range (see
+//! queues come in between. The ids of a long backlog then take a single range in memory (see
 //! `run_map`). A queue that is deleted and created again gets another id, and so other
 //! delivery numbers. See `id_pool` for what happens at the end of a counter.
 //!
 //! The upper 20 bits of a delivery number are its *prefix*. A queue keeps its prefix when it
-//! migrates, so its delivery counter then holds the whole number.
+//! migrates, so its delivery counter then contains the whole number.
 //!
 //! Invariant: no message id is used twice.
 
@@ -90,13 +90,19 @@ impl MessageId {
     /// The id of the `count`-th message of `queue`. Returns `None` if a component does not fit its
     /// bits.
     pub(crate) fn new(shard: ShardId, queue: QueueId, count: u64) -> Option<Self> {
+        if shard.0 >> SHARD_BITS != 0 {
+            return None;
+        }
+
         let shard_bits = u64::from(shard.0) << (QUEUE_ID_BITS + MESSAGE_BITS);
         if is_pooled(count) {
-            return (shard.0 >> SHARD_BITS == 0).then_some(Self(shard_bits | count));
+            return Some(Self(shard_bits | count));
         }
-        let fits =
-            shard.0 >> SHARD_BITS == 0 && queue.0 <= MAX_QUEUE_ID && count >> MESSAGE_BITS == 0;
-        fits.then_some(Self(shard_bits | u64::from(queue.0) << MESSAGE_BITS | count))
+
+        if queue.0 > MAX_QUEUE_ID || count >> MESSAGE_BITS != 0 {
+            return None;
+        }
+        Some(Self(shard_bits | u64::from(queue.0) << MESSAGE_BITS | count))
     }
 
     /// The queue that assigned this id, unless the id is from the pool.
@@ -131,8 +137,10 @@ impl DeliveryNumber {
     /// The number of the `count`-th delivery of `queue`. Returns `None` if a component does not fit
     /// its bits.
     pub(crate) fn new(queue: QueueId, count: u64) -> Option<Self> {
-        let fits = queue.0 <= MAX_QUEUE_ID && count >> DELIVERY_BITS == 0;
-        fits.then_some(Self(u64::from(queue.0) << DELIVERY_BITS | count))
+        if queue.0 > MAX_QUEUE_ID || count >> DELIVERY_BITS != 0 {
+            return None;
+        }
+        Some(Self(u64::from(queue.0) << DELIVERY_BITS | count))
     }
 }
 

@@ -9,11 +9,11 @@
 //! shards. They are appended before the command is proposed, not when it is applied,
 //! because a stored body has to be one contiguous slice of its log entry.
 //!
-//! The server then *seals* both together; see [`crate::Command::sealed`]. So whoever splits a stored body
-//! has opened it first.
+//! The server then *seals* (encrypts) both together; see [`crate::Command::sealed`]. So a stored body must be
+//! decrypted before it is split.
 
 use bytes::Bytes;
-use tercet_machine::{Layout, Writer};
+use tercet_machine::{Count as _, Layout, Writer};
 
 use crate::limits::{MAX_ATTRIBUTE_NAME_BYTES, MAX_MESSAGE_ATTRIBUTES, SEAL_BYTES};
 use crate::model::message::{Header, MessageRow};
@@ -32,6 +32,18 @@ pub struct MessageAttribute {
 
 tercet_machine::layout!(struct MessageAttribute { name, data_type, value });
 
+impl MessageAttribute {
+    fn is_within_limits(&self) -> bool {
+        (1..=MAX_ATTRIBUTE_NAME_BYTES).contains(&self.name.len())
+            && self.data_type.len() <= MAX_ATTRIBUTE_NAME_BYTES
+    }
+
+    /// The bytes of its name, its type and its value.
+    fn size(&self) -> usize {
+        self.name.len().plus(self.data_type.len()).plus(self.value.len())
+    }
+}
+
 /// Appends attributes to a body. Returns the body for a command, and its `attribute_bytes`.
 #[must_use]
 pub fn append_attributes(
@@ -42,8 +54,9 @@ pub fn append_attributes(
     if attributes.is_empty() {
         return (body, 0);
     }
+
     let encoded = attributes.to_bytes();
-    let mut out = Writer::with_capacity(body.len().saturating_add(encoded.len()));
+    let mut out = Writer::with_capacity(body.len().plus(encoded.len()));
     out.raw(&body);
     out.raw(&encoded);
     (out.finish(), u32::try_from(encoded.len()).unwrap_or(u32::MAX))
@@ -55,19 +68,16 @@ fn decode(stored: &Bytes, attribute_bytes: u32) -> (usize, Option<Vec<MessageAtt
     if attribute_bytes == 0 {
         return (stored.len(), Some(Vec::new()));
     }
-    let Some(body_bytes) =
-        stored.len().checked_sub(usize::try_from(attribute_bytes).unwrap_or(usize::MAX))
-    else {
-        return (0, None);
-    };
+
+    let attribute_bytes = usize::try_from(attribute_bytes).unwrap_or(usize::MAX);
+    let Some(body_bytes) = stored.len().checked_sub(attribute_bytes) else { return (0, None) };
     (body_bytes, Vec::from_bytes(&stored.slice(body_bytes..)).ok())
 }
 
 /// The size of a body with the names, types and values of its attributes, as SQS counts it.
 fn counted_bytes(body_bytes: usize, attributes: &[MessageAttribute]) -> u32 {
-    let sizes =
-        attributes.iter().flat_map(|it| [it.name.len(), it.data_type.len(), it.value.len()]);
-    sizes.fold(body_bytes, usize::saturating_add).try_into().unwrap_or(u32::MAX)
+    let bytes = attributes.iter().map(MessageAttribute::size).fold(body_bytes, usize::plus);
+    u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
 /// The size of a body that is not sealed yet, as the limit of a queue counts it.
@@ -92,20 +102,27 @@ pub(crate) fn check_body(
     max_bytes: u32,
 ) -> Result<(), Refusal> {
     if let Some(size) = sealed_size {
-        return Refusal::BodyTooLarge.unless(size <= max_bytes);
+        if size > max_bytes {
+            return Err(Refusal::BodyTooLarge);
+        }
+        return Ok(());
     }
+
     let (body_bytes, attributes) = decode(stored, attribute_bytes);
-    Refusal::BodyEmpty.unless(body_bytes > 0)?;
-    let bytes = counted_bytes(body_bytes, attributes.as_deref().unwrap_or_default());
-    Refusal::BodyTooLarge.unless(bytes <= max_bytes)?;
-    let fits = |attribute: &MessageAttribute| {
-        (1..=MAX_ATTRIBUTE_NAME_BYTES).contains(&attribute.name.len())
-            && attribute.data_type.len() <= MAX_ATTRIBUTE_NAME_BYTES
-    };
-    Refusal::HeadersOutOfRange.unless(
-        attributes
-            .is_some_and(|list| list.len() <= MAX_MESSAGE_ATTRIBUTES && list.iter().all(fits)),
-    )
+    if body_bytes == 0 {
+        return Err(Refusal::BodyEmpty);
+    }
+    if counted_bytes(body_bytes, attributes.as_deref().unwrap_or_default()) > max_bytes {
+        return Err(Refusal::BodyTooLarge);
+    }
+
+    let Some(attributes) = attributes else { return Err(Refusal::HeadersOutOfRange) };
+    if attributes.len() > MAX_MESSAGE_ATTRIBUTES
+        || !attributes.iter().all(MessageAttribute::is_within_limits)
+    {
+        return Err(Refusal::HeadersOutOfRange);
+    }
+    Ok(())
 }
 
 /// Splits a stored body into the message's own body and its attributes.
@@ -121,9 +138,10 @@ pub(crate) fn split_stored(
 impl MessageRow {
     /// Whether the stored body of this message has all the attributes `wanted`, by name and value.
     pub(crate) fn has_attributes(&self, stored: &Bytes, wanted: &[Header]) -> bool {
-        let attributes = decode(stored, self.attribute_bytes).1.unwrap_or_default();
+        let (_, attributes) = decode(stored, self.attribute_bytes);
+        let attributes = attributes.unwrap_or_default();
         wanted.iter().all(|wanted| {
-            attributes.iter().any(|it| it.name == wanted.name && it.value == wanted.value)
+            attributes.iter().any(|found| found.name == wanted.name && found.value == wanted.value)
         })
     }
 

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tercet_machine::Count as _;
+
 use crate::limits::{MAX_METADATA_BYTES_PER_QUEUE, MAX_METADATA_KEY_BYTES, MAX_METADATA_KEYS};
 
 /// Keys and their values. The map is behind an `Arc`, because the attributes of a queue are cloned
@@ -16,8 +18,7 @@ pub struct Metadata {
 
 impl From<BTreeMap<String, String>> for Metadata {
     fn from(entries: BTreeMap<String, String>) -> Self {
-        let sizes = entries.iter().map(|(key, value)| key.len().saturating_add(value.len()));
-        let bytes = sizes.fold(0, usize::saturating_add);
+        let bytes = entries.iter().map(|(key, value)| key.len().plus(value.len())).sum();
         Self { entries: Arc::new(entries), bytes }
     }
 }
@@ -36,7 +37,7 @@ impl Metadata {
         &self.entries
     }
 
-    /// Size of all keys and values.
+    /// The bytes of all keys and values.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -49,8 +50,9 @@ impl Metadata {
 
     /// Whether the keys have the expected values. A missing key has the empty value.
     pub(crate) fn matches(&self, expected: &BTreeMap<String, String>) -> bool {
-        let value_of = |key: &String| self.entries.get(key).map_or("", String::as_str);
-        expected.iter().all(|(key, value)| value_of(key) == value.as_str())
+        expected
+            .iter()
+            .all(|(key, value)| self.entries.get(key).map_or("", String::as_str) == value)
     }
 
     /// This metadata with `changes` applied. A value of `None` removes its key.

@@ -11,7 +11,9 @@ use crate::collections::packed_map::narrow;
 /// so none can choose names that collide. The default, all zeros, stands for the empty name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, bilrost::Message)]
 pub(crate) struct NameHash {
+    #[bilrost(1)]
     pub(crate) high: u32,
+    #[bilrost(2)]
     pub(crate) low: u64,
 }
 
@@ -20,6 +22,7 @@ impl NameHash {
         if name.is_empty() {
             return Self::default();
         }
+
         let digest = Sha256::new().chain_update(key.to_be_bytes()).chain_update(name).finalize();
         let [a, b, c, d, low @ .., _, _, _, _]: [u8; 16] =
             digest.first_chunk().copied().unwrap_or_default();

@@ -37,15 +37,17 @@ pub(crate) fn is_name_prefix(prefix: &str) -> bool {
 
 /// Whether `stem` is valid as the part of a name before the optional `.fifo`.
 fn is_stem(stem: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-    !stem.is_empty() && stem.bytes().all(is_allowed)
+    !stem.is_empty()
+        && stem.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
 }
 
 /// Whether `name` contains `search`, ignoring ASCII case.
 #[must_use]
 pub fn matches_search(name: &str, search: &str) -> bool {
-    let is_match = |part: &[u8]| part.eq_ignore_ascii_case(search.as_bytes());
-    search.is_empty() || name.as_bytes().windows(search.len()).any(is_match)
+    if search.is_empty() {
+        return true;
+    }
+    name.as_bytes().windows(search.len()).any(|part| part.eq_ignore_ascii_case(search.as_bytes()))
 }
 
 #[cfg(test)]

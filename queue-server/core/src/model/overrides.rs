@@ -40,12 +40,16 @@ tercet_machine::tagged_enum!(Control::Paused(is_paused));
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Override {
     /// The tenant, or empty for the queue. A tenant has only a pause, `MaxInFlight` and `MaxRate`.
+    #[bilrost(1)]
     pub tenant: String,
     /// The attribute and its value.
+    #[bilrost(2)]
     pub control: Control,
     /// When a tick removes it, if ever.
+    #[bilrost(3)]
     pub until: Option<TimestampMs>,
     /// When it was set. If the time is set back beyond that, it keeps its duration.
+    #[bilrost(4)]
     pub since: TimestampMs,
 }
 
@@ -70,13 +74,15 @@ impl Override {
 
     /// Whether it names an attribute that exists.
     pub(crate) fn has_valid_target(&self) -> bool {
-        self.tenant.is_empty()
-            || (self.tenant.len() <= MAX_TENANT_BYTES
-                && self.control.applied_to(TenantLimits::default()).is_some())
+        if self.tenant.is_empty() {
+            return true;
+        }
+        let applies_to_tenants = self.control.applied_to(TenantLimits::default()).is_some();
+        applies_to_tenants && self.tenant.len() <= MAX_TENANT_BYTES
     }
 
-    /// What it counts towards the metadata of its shard. The few of the whole queue count nothing, so
-    /// that no other queue can keep an operator from pausing this one.
+    /// What it counts towards the metadata of its shard. The few overrides of the whole queue count nothing, so
+    /// that the metadata of other queues cannot prevent an operator from pausing this one. Units: bytes.
     pub(crate) const fn bytes(&self) -> usize {
         if self.tenant.is_empty() {
             0

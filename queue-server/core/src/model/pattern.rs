@@ -6,7 +6,10 @@ use crate::model::names::{is_name_prefix, is_topic_name};
 /// Whether `pattern` is a valid pattern.
 #[must_use]
 pub fn is_pattern(pattern: &str) -> bool {
-    pattern.strip_suffix('*').map_or_else(|| is_topic_name(pattern), is_name_prefix)
+    match pattern.strip_suffix('*') {
+        Some(prefix) => is_name_prefix(prefix),
+        None => is_topic_name(pattern),
+    }
 }
 
 /// Whether a pattern matches a name. The pattern of a topic also matches the queues of its
@@ -14,10 +17,13 @@ pub fn is_pattern(pattern: &str) -> bool {
 #[must_use]
 pub fn matches_pattern(pattern: &str, name: &str) -> bool {
     let name = owner_of(name);
-    pattern.strip_suffix('*').map_or(name == pattern, |prefix| name.starts_with(prefix))
+    match pattern.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix),
+        None => name == pattern,
+    }
 }
 
-/// What all names begin with that a pattern matches.
+/// The prefix of all names that a pattern matches.
 #[must_use]
 pub fn pattern_prefix(pattern: &str) -> &str {
     pattern.strip_suffix('*').unwrap_or(pattern)

@@ -1,10 +1,23 @@
 //! A *position* (`seq`) locates a message in its queue. Its upper bits are the number of a *lane*:
 //! the ordered list of the messages with one priority, tenant and message group.
 
+use tercet_machine::TimestampMs;
+
 use crate::limits::LANE_NUMBER_BITS;
 
 /// The number of the default lane.
 pub(crate) const DEFAULT_LANE: u32 = 0;
+
+/// A lower bound for the position and the enqueue time of the visible messages of a lane. The
+/// message itself may be gone. No message of the lane expires earlier than this one would.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct OldestMessage {
+    #[bilrost(1)]
+    pub(crate) seq: u64,
+    /// The enqueue time, or 0 until the next tick has read it from the row of the message.
+    #[bilrost(2)]
+    pub(crate) enqueued: TimestampMs,
+}
 
 /// The lane of a position.
 pub(crate) fn lane_of(seq: u64) -> u32 {
@@ -16,7 +29,7 @@ pub(crate) fn lane_start(lane: u32) -> u64 {
     u64::from(lane) << LANE_NUMBER_BITS
 }
 
-/// The first position after a lane.
+/// The first position after a lane. It saturates for the last possible lane, which a caller may name.
 pub(crate) fn lane_end(lane: u32) -> u64 {
     lane_start(lane).saturating_add(1 << LANE_NUMBER_BITS)
 }

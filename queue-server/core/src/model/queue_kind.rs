@@ -10,13 +10,13 @@ pub(crate) enum QueueKind {
     /// It has a name, and clients send and receive.
     #[default]
     Named,
-    /// It holds a subscription's copies until they are pushed.
+    /// It stores a subscription's copies until they are pushed.
     Pushed {
         /// Failed pushes after which a message is given up.
         max_attempts: u32,
     },
-    /// It holds a subscription's copies until they are forwarded to a queue.
+    /// It stores a subscription's copies until they are forwarded to a queue.
     Forwarded,
-    /// It holds no message, but the counters and deduplication ids of the topic with its id.
+    /// It stores no messages, only the counters and deduplication ids of the topic with its id.
     Topic,
 }

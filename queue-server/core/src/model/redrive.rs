@@ -30,27 +30,36 @@ use crate::model::refusal::Refusal;
 pub struct RedriveOptions {
     /// The target queue. If it is `None`, each message returns to the queue it came from, and a
     /// message that was sent directly to this queue stays.
+    #[bilrost(1)]
     pub to: Option<QueueAddress>,
     /// Which messages are moved.
+    #[bilrost(2)]
     pub filter: RedriveFilter,
     /// Maximum number of messages to move. `None` moves all that match.
+    #[bilrost(3)]
     pub max_messages: Option<u64>,
     /// Maximum number of messages per second, or `None` for no limit.
+    #[bilrost(4)]
     pub rate: Option<u32>,
     /// Only count the messages that match.
+    #[bilrost(5)]
     pub is_dry_run: bool,
     /// An optional id that the caller chooses, to make the start idempotent. Starting a redrive
     /// with the id of a remembered one does nothing.
+    #[bilrost(6)]
     pub id: String,
     /// Whether the redrive fails when a target does not exist. Otherwise it waits for the queue.
+    #[bilrost(7)]
     pub fail_if_target_missing: bool,
     /// Patterns of the queues and topics to which messages may return, or `None` for all. Other
     /// messages stay.
-    #[bilrost(encoding(packed))]
+    #[bilrost(tag(8), encoding(packed))]
     pub allowed_origins: Option<Vec<String>>,
     /// Who has started it.
+    #[bilrost(9)]
     pub creator: Creator,
     /// Delete the messages that match, instead of moving them. `to` must be `None`.
+    #[bilrost(10)]
     pub deletes: bool,
 }
 
@@ -58,31 +67,41 @@ pub struct RedriveOptions {
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct RedriveFilter {
     /// The message has this header.
+    #[bilrost(1)]
     pub header: Option<Header>,
     /// It was sent before this time.
+    #[bilrost(2)]
     pub sent_before: Option<TimestampMs>,
     /// It was sent at this time or later.
+    #[bilrost(3)]
     pub sent_from: Option<TimestampMs>,
     /// It became a dead letter for this reason.
+    #[bilrost(4)]
     pub reason: Option<DeadLetterCount>,
     /// It came from the queue with this name.
+    #[bilrost(5)]
     pub origin: Option<String>,
     /// Minimum number of failures in the queue it came from. For a message that was sent directly
     /// to this queue, its failures here count.
+    #[bilrost(6)]
     pub min_failed: u32,
     /// Minimum number of receives, counted in the same queue as `min_failed`.
+    #[bilrost(7)]
     pub min_received: u32,
     /// It has attributes with these names and values. They are stored with the body, so only the
     /// leader checks them.
+    #[bilrost(8)]
     pub attributes: Vec<Header>,
     /// It has this tenant, or it has none and this message group.
+    #[bilrost(9)]
     pub tenant: Option<String>,
     /// It has this message group.
+    #[bilrost(10)]
     pub group: Option<String>,
 }
 
 impl RedriveFilter {
-    /// Whether messages in backoff match too. Whoever clears out a tenant or a group means those as
+    /// Whether messages in backoff match too. An operator who clears out a tenant or a group means those as
     /// well, and one of them may be what blocks the group.
     pub(crate) const fn includes_parked(&self) -> bool {
         self.tenant.is_some() || self.group.is_some()
@@ -108,43 +127,61 @@ bilrost::empty_state_via_for_overwrite!(RedriveState);
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct RedriveJob {
     /// What it does.
+    #[bilrost(1)]
     pub options: RedriveOptions,
     /// Its state.
+    #[bilrost(2)]
     pub state: RedriveState,
     /// When it was started.
+    #[bilrost(3)]
     pub started: TimestampMs,
     /// When it made the last step, or ended.
+    #[bilrost(4)]
     pub changed: TimestampMs,
     /// Visible messages of the queue at the start.
+    #[bilrost(5)]
     pub visible_at_start: u64,
     /// Messages that were scanned.
+    #[bilrost(6)]
     pub scanned: u64,
     /// Scanned messages that matched.
+    #[bilrost(7)]
     pub matched: u64,
     /// Matching messages that were moved, or deleted.
+    #[bilrost(8)]
     pub moved: u64,
     /// Matching messages that their target queue does not accept. They are tried again after all
     /// others.
+    #[bilrost(9)]
     pub blocked_messages: u64,
     /// Why the last of them could not move.
+    #[bilrost(10)]
     pub blocked: Option<BlockedReason>,
     /// The position in the queue at which the next step continues. All lower positions were
     /// scanned.
+    #[bilrost(11)]
     pub(crate) cursor: u64,
     /// When the next step is due.
+    #[bilrost(12)]
     pub(crate) next_step_at: TimestampMs,
     /// The shard of the queue.
+    #[bilrost(13)]
     pub(crate) home: ShardId,
     /// The queue's next delivery number at the start. Messages in transit with a lower number were
     /// sent by an earlier redrive.
+    #[bilrost(14)]
     pub(crate) first_delivery: DeliveryNumber,
     /// How many messages had come into the queue at the start.
+    #[bilrost(15)]
     pub(crate) entered_at_start: u64,
-    /// Once it is done: messages that it could not look at, because they were delayed or in flight.
+    /// Once it is done: messages that it could not scan, because they were delayed or in flight.
+    #[bilrost(16)]
     pub left_invisible: u64,
-    /// Once it is done: visible messages that it has left although it has no filter. Most have no origin.
+    /// Once it is done: visible messages that remain although it has no filter. Most have no origin.
+    #[bilrost(17)]
     pub left_visible: u64,
-    /// The messages that it could not reach at the start.
+    /// The messages that it could not scan at the start, because they were invisible.
+    #[bilrost(18)]
     pub(crate) invisible_at_start: u64,
 }
 
@@ -159,28 +196,40 @@ impl Tagged for EarlierRedrives {}
 impl RedriveOptions {
     /// Refuses, in this order: `HeadersOutOfRange`, `ShardOutOfRange`.
     pub(crate) fn check(&self) -> Result<(), Refusal> {
-        let fits = |header: &Header| headers_fit(core::slice::from_ref(header));
-        Refusal::HeadersOutOfRange.unless(self.filter.header.as_ref().is_none_or(fits))?;
-        Refusal::HeadersOutOfRange.unless(self.filter.attributes.len() <= MAX_FILTER_ATTRIBUTES)?;
+        if let Some(header) = &self.filter.header
+            && !headers_fit(core::slice::from_ref(header))
+        {
+            return Err(Refusal::HeadersOutOfRange);
+        }
+        if self.filter.attributes.len() > MAX_FILTER_ATTRIBUTES {
+            return Err(Refusal::HeadersOutOfRange);
+        }
+
         check_shard(self.to.as_ref().and_then(|address| address.shard))
     }
 
     /// Refuses: `FilterUnusable`.
     pub(crate) fn check_filter(&self) -> Result<(), Refusal> {
         let RedriveFilter { origin, tenant, group, .. } = &self.filter;
-        let limits = [
-            (origin, MAX_ORIGIN_BYTES),
-            (tenant, MAX_TENANT_BYTES),
-            (group, MAX_MESSAGE_GROUP_BYTES),
-        ];
-        let fits = limits.iter().all(|(name, max)| name.as_ref().is_none_or(|it| it.len() <= *max));
-        Refusal::FilterUnusable.unless(fits && !(self.deletes && self.to.is_some()))
+        let has_long_name = origin.as_ref().is_some_and(|name| name.len() > MAX_ORIGIN_BYTES)
+            || tenant.as_ref().is_some_and(|name| name.len() > MAX_TENANT_BYTES)
+            || group.as_ref().is_some_and(|name| name.len() > MAX_MESSAGE_GROUP_BYTES);
+        let deletes_and_moves = self.deletes && self.to.is_some();
+
+        if has_long_name || deletes_and_moves {
+            return Err(Refusal::FilterUnusable);
+        }
+        Ok(())
     }
 
     /// Refuses: `RateOutOfRange`.
     pub(crate) fn check_rate(&self) -> Result<(), Refusal> {
-        let fits = self.rate.is_none_or(|rate| (1..=MAX_REDRIVE_RATE).contains(&rate));
-        Refusal::RateOutOfRange.unless(fits && self.max_messages != Some(0))
+        let has_invalid_rate =
+            self.rate.is_some_and(|rate| !(1..=MAX_REDRIVE_RATE).contains(&rate));
+        if has_invalid_rate || self.max_messages == Some(0) {
+            return Err(Refusal::RateOutOfRange);
+        }
+        Ok(())
     }
 }
 
@@ -216,7 +265,7 @@ impl RedriveJob {
 
     /// When the next step is due. Returns `None` if the job has ended.
     pub(crate) fn due(&self) -> Option<TimestampMs> {
-        (self.state == RedriveState::Running).then_some(self.next_step_at)
+        if self.state == RedriveState::Running { Some(self.next_step_at) } else { None }
     }
 
     /// Fails the job if a target is missing and the options forbid waiting for it.
@@ -237,8 +286,10 @@ impl RedriveJob {
 
     /// How many messages may still be moved.
     pub(crate) fn remaining_moves(&self) -> u64 {
-        let max =
-            self.options.max_messages.filter(|_| !self.options.is_dry_run).unwrap_or(u64::MAX);
+        let max = match self.options.max_messages {
+            Some(max) if !self.options.is_dry_run => max,
+            _ => u64::MAX,
+        };
         max.saturating_sub(self.moved)
     }
 }

@@ -109,13 +109,6 @@ tercet_machine::refusals! {
     OverrideDropsMessages = 113, "an override of the retention must be at least the queue's own, and cannot end by itself, because that would delete messages: give it no duration";
 }
 
-impl Refusal {
-    /// Returns this refusal as an error unless the condition holds.
-    pub(crate) const fn unless(self, condition: bool) -> Result<(), Self> {
-        if condition { Ok(()) } else { Err(self) }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::Refusal;

@@ -1,22 +1,27 @@
 //! The cumulative counters of a queue, for its status and its metrics.
 
+use crate::limits::MAX_MIGRATED_TOTAL;
 use crate::model::departure::Departure;
 
 /// Defines the totals, and how those of two queues are added.
 macro_rules! totals {
-    ($($(#[$doc:meta])* $name:ident,)*) => {
+    ($($(#[$doc:meta])* $tag:literal => $name:ident,)*) => {
         /// Totals since a queue was created. Units: messages.
         ///
         /// Invariant: [`Self::entered`] = the stored messages + [`Self::left`] for all reasons. Messages that
         /// a migration has yet to bring count as stored. Those that are retained for a rewind have left.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
         pub struct QueueTotals {
-            $($(#[$doc])* pub $name: u64,)*
+            $($(#[$doc])* #[bilrost($tag)] pub $name: u64,)*
         }
 
         impl QueueTotals {
-            pub(crate) const fn plus(&self, other: &Self) -> Self {
+            const fn saturating_add(&self, other: &Self) -> Self {
                 Self { $($name: self.$name.saturating_add(other.$name),)* }
+            }
+
+            fn clamp_each(&self, max: u64) -> Self {
+                Self { $($name: self.$name.min(max),)* }
             }
         }
     };
@@ -25,50 +30,60 @@ macro_rules! totals {
 totals! {
     /// Sent by producers, including delayed ones. For the queue of a subscription, these are its
     /// copies of published messages.
-    sent,
+    1 => sent,
     /// Came from other queues as dead letters, forwarded or redriven messages.
-    arrived,
+    2 => arrived,
     /// Deliveries.
-    received,
+    3 => received,
     /// Deliveries that were not a message's first in this queue.
-    redelivered,
+    4 => redelivered,
     /// Acked by consumers.
-    acked,
+    5 => acked,
     /// Outlived the retention.
-    expired,
+    6 => expired,
     /// Dropped by a purge.
-    purged,
+    7 => purged,
     /// Moved to the dead-letter queue.
-    dead_lettered,
+    8 => dead_lettered,
     /// Size of the bodies that were sent. Units: bytes.
-    sent_bytes,
+    9 => sent_bytes,
     /// Sent as half messages. They count as sent, too.
-    half_sent,
+    10 => half_sent,
     /// Half messages that were committed.
-    half_committed,
+    11 => half_committed,
     /// Half messages that were rolled back.
-    rolled_back,
+    12 => rolled_back,
     /// Commits that came after a rollback, and rollbacks after a commit. They were refused.
-    conflicting_decisions,
+    13 => conflicting_decisions,
     /// Acked messages that a rewind made visible again.
-    rewound,
+    14 => rewound,
     /// Moved to the queue of their subscription's endpoint.
-    forwarded,
+    15 => forwarded,
     /// Dropped by a subscription that could not deliver them.
-    given_up,
+    16 => given_up,
     /// Moved by a redrive, or by their ids.
-    redriven,
+    17 => redriven,
     /// FIFO sequence numbers that no message has got, because a restore or a recovery has skipped them.
-    skipped_sequences,
+    18 => skipped_sequences,
     /// Deleted by an operator.
-    deleted,
+    19 => deleted,
     /// Replaced by newer messages with their unique keys.
-    replaced,
+    20 => replaced,
     /// Lost in the recovery of a shard.
-    lost,
+    21 => lost,
 }
 
 impl QueueTotals {
+    /// Adds the totals that a migration brings. A record from another shard may contain any number, so
+    /// the sums are clamped. After that, they are safe to use with `Count`.
+    pub(crate) fn add_migrated(&mut self, source: &Self) {
+        let sum = self.saturating_add(source);
+
+        // The skipped sequence numbers follow from the time, and must never go back. They always saturate.
+        let skipped_sequences = sum.skipped_sequences;
+        *self = Self { skipped_sequences, ..sum.clamp_each(MAX_MIGRATED_TOTAL) };
+    }
+
     /// The messages that have come into the queue.
     #[must_use]
     pub const fn entered(&self) -> u64 {
@@ -95,5 +110,44 @@ impl QueueTotals {
             Departure::RolledBack => &mut self.rolled_back,
             Departure::Lost => &mut self.lost,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Departure, MAX_MIGRATED_TOTAL, QueueTotals};
+
+    #[test]
+    fn migrated_totals_are_added_and_clamped() {
+        let cases =
+            [(5, 7), (MAX_MIGRATED_TOTAL, MAX_MIGRATED_TOTAL), (u64::MAX, MAX_MIGRATED_TOTAL)];
+        for (sent, expected) in cases {
+            let mut totals = QueueTotals { sent: 2, ..QueueTotals::default() };
+            totals.add_migrated(&QueueTotals { sent, ..QueueTotals::default() });
+            assert_eq!(totals.sent, expected, "the source has sent {sent}");
+        }
+    }
+
+    #[test]
+    fn the_largest_migrated_totals_leave_room_to_count() {
+        let mut source = QueueTotals {
+            sent: u64::MAX,
+            arrived: u64::MAX,
+            rewound: u64::MAX,
+            skipped_sequences: u64::MAX,
+            ..QueueTotals::default()
+        };
+        for reason in Departure::ALL {
+            *source.left_mut(reason) = u64::MAX;
+        }
+
+        let mut totals = QueueTotals::default();
+        totals.add_migrated(&source);
+        totals.add_migrated(&source);
+
+        let left = Departure::ALL.map(|reason| totals.left(reason));
+        let sum = left.into_iter().fold(totals.entered(), u64::saturating_add);
+        assert!(sum < u64::MAX / 2, "the books add up to {sum}");
+        assert_eq!(totals.skipped_sequences, u64::MAX);
     }
 }

@@ -1,5 +1,5 @@
-//! The delivery attempts of the messages that were received before, and are ready or parked now. A
-//! lease has those of its message itself.
+//! The delivery attempts of the messages that were received before, and are ready or parked now.
+//! Those of a message in flight are stored in its lease.
 //!
 //! Each has a row. A receive reads no rows, so they are also in memory, in about fifteen bytes each.
 
@@ -56,10 +56,13 @@ impl Attempts {
 
     /// The positions of a message that was delivered before.
     pub(crate) fn positions_of(&self, id: MessageId) -> impl Iterator<Item = u64> {
-        let keys = self.by_id.iter_from([id.0, 0, 0]).take_while(move |([it, ..], [])| *it == id.0);
-        keys.map(|([_, position @ ..], [])| join_position(position))
+        let entries = self.by_id.iter_from([id.0, 0, 0]);
+        entries
+            .take_while(move |([other_id, ..], [])| *other_id == id.0)
+            .map(|([_, position @ ..], [])| join_position(position))
     }
 
+    /// Sets the attempts of a message. The default needs no row.
     pub(crate) fn put(
         &mut self,
         seq: u64,
@@ -75,6 +78,7 @@ impl Attempts {
             self.take(seq, id, rows);
             return;
         }
+
         let key = keys::attempts(self.queue, seq);
         if before == DeliveryAttempts::default() {
             rows.add(key, AttemptsRow(attempts).to_bytes());

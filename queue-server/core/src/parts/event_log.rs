@@ -7,11 +7,13 @@
 //! ```
 //!
 //! Events below the *floor* are dropped: they cannot be read any more, and later ticks erase their
-//! rows. When a queue has too many events, the floor is raised. Memory holds only these numbers,
+//! rows. When a queue has too many events, the floor is raised. Only these numbers are in memory,
 //! not the events.
 
+use std::ops::Range;
+
 use bytes::Bytes;
-use tercet_machine::{Layout, RowSource, Rows, StoreFailure, Tagged, TimestampMs};
+use tercet_machine::{Count as _, Layout, RowSource, Rows, StoreFailure, Tagged, TimestampMs};
 
 use crate::limits::{EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_EVENTS_PER_QUEUE};
 use crate::model::event::NewEvent;
@@ -24,12 +26,16 @@ use crate::storage::scan::scan_rows;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct EventLog {
     /// The number of the next event.
+    #[bilrost(1)]
     next: u64,
     /// Events below this number are dropped.
+    #[bilrost(2)]
     floor: u64,
     /// Events below this number are erased.
+    #[bilrost(3)]
     erased: u64,
     /// Lower bound of the time of every event that is not erased.
+    #[bilrost(4)]
     oldest: TimestampMs,
 }
 
@@ -43,10 +49,12 @@ impl EventLog {
 
     /// When the next event has to be erased. Time 0 means at once.
     pub(crate) fn next_due(&self) -> Option<TimestampMs> {
+        if self.is_erased() {
+            return None;
+        }
+
         let has_dropped = self.erased < self.floor;
-        (!self.is_erased()).then(|| {
-            if has_dropped { TimestampMs(0) } else { self.oldest.plus(EVENT_RETENTION_MS) }
-        })
+        if has_dropped { Some(TimestampMs(0)) } else { Some(self.oldest.plus(EVENT_RETENTION_MS)) }
     }
 
     /// Records an event of `queue`.
@@ -54,9 +62,11 @@ impl EventLog {
         if self.is_erased() {
             self.oldest = event.time;
         }
+
         let number = self.next;
-        self.next = number.saturating_add(1);
+        self.next.increase(1);
         self.floor = self.floor.max(self.next.saturating_sub(MAX_EVENTS_PER_QUEUE));
+
         rows.put(keys::event(queue, number), event.to_bytes());
         rows.put(keys::event_index(event.id, queue, number), tercet_machine::Key::new());
         rows.put(keys::event_log(queue), self.to_bytes());
@@ -71,7 +81,7 @@ impl EventLog {
     }
 
     /// The numbers of the events that were not dropped.
-    pub(crate) const fn kept(&self) -> std::ops::Range<u64> {
+    pub(crate) const fn kept(&self) -> Range<u64> {
         self.floor..self.next
     }
 
@@ -83,43 +93,49 @@ impl EventLog {
         queue: QueueId,
         now: TimestampMs,
     ) -> Result<(u64, u64), StoreFailure> {
-        let end = self.erased.saturating_add(MAX_ERASED_EVENTS).min(self.next);
+        let end = self.erased.plus(MAX_ERASED_EVENTS).min(self.next);
         let mut to = self.erased;
         scan_rows(rows, &keys::event(queue, self.erased), &keys::event(queue, end), |_, value| {
-            to = to.saturating_add(1);
+            to.increase(1);
             let event = NewEvent::from_bytes(&Bytes::copy_from_slice(value))?;
             Ok(to <= self.floor || event.time.plus(EVENT_RETENTION_MS) <= now)
         })?;
         Ok((self.erased, to))
     }
 
-    /// Erases the events `from..to`, up to the first one that is neither dropped nor too old. The
-    /// time of that event becomes `oldest`. Invariant: the rows `from..to` were prefetched.
+    /// Erases the events `numbers`, up to the first one that is neither dropped nor too old. The
+    /// time of that event becomes `oldest`. Invariant: their rows were prefetched.
     pub(crate) fn erase(
         &mut self,
         queue: QueueId,
-        (from, to): (u64, u64),
+        numbers: Range<u64>,
         now: TimestampMs,
         rows: &mut Rows,
     ) -> WorkOutcome {
+        let from = numbers.start;
         if from != self.erased {
             return WorkOutcome::NotDue;
         }
+
         let before = *self;
-        let to = to.min(from.saturating_add(MAX_ERASED_EVENTS)).min(self.next);
+        let to = numbers.end.min(from.plus(MAX_ERASED_EVENTS)).min(self.next);
         for number in from..to {
             let key = keys::event(queue, number);
-            let event = rows.get(&key).map(NewEvent::from_bytes).and_then(Result::ok);
-            assert!(event.is_some(), "the row of an event exists and can be decoded");
-            let Some(event) = event else { break };
+            let event = rows
+                .get(&key)
+                .and_then(|row| NewEvent::from_bytes(row).ok())
+                .expect("the row of an event exists and can be decoded");
+
             self.oldest = event.time;
             if number >= self.floor && event.time.plus(EVENT_RETENTION_MS) > now {
                 break;
             }
+
             rows.delete(key);
             rows.delete(keys::event_index(event.id, queue, number));
-            self.erased = number.saturating_add(1);
+            self.erased = number.plus(1);
         }
+
         self.floor = self.floor.max(self.erased);
         rows.put(keys::event_log(queue), self.to_bytes());
         if *self == before { WorkOutcome::NotDue } else { WorkOutcome::Done }

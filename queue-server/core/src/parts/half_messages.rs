@@ -15,7 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tercet_machine::{Tagged, TimestampMs};
+use tercet_machine::{Count as _, Tagged, TimestampMs};
 
 use crate::limits::MAX_TRANSACTION_OUTCOMES;
 use crate::model::ids::MessageId;
@@ -23,14 +23,19 @@ use crate::model::ids::MessageId;
 /// When one half message is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct HalfMessage {
+    #[bilrost(1)]
     pub(crate) sent: TimestampMs,
     /// When the next check is due.
+    #[bilrost(2)]
     pub(crate) deadline: TimestampMs,
     /// Checks so far.
+    #[bilrost(3)]
     pub(crate) checks: u32,
     /// When the first check is or was due. Its producer should have decided by then.
+    #[bilrost(4)]
     pub(crate) first_check: TimestampMs,
     /// The lane (see `lanes`) to which the message is appended if it is committed.
+    #[bilrost(5)]
     pub(crate) lane: u32,
 }
 
@@ -39,7 +44,9 @@ impl Tagged for HalfMessage {}
 /// The outcome of a half message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct TransactionOutcome {
+    #[bilrost(1)]
     pub(crate) id: MessageId,
+    #[bilrost(2)]
     pub(crate) is_commit: bool,
 }
 
@@ -110,17 +117,16 @@ impl HalfMessages {
     /// Remembers an outcome. Outcomes are numbered, and only a limited number is kept. Returns the
     /// number of the new outcome, and the number of the oldest outcome if that was evicted.
     pub(crate) fn add_outcome(&mut self, outcome: TransactionOutcome) -> (u64, Option<u64>) {
-        let number = self.outcomes.last_key_value().map_or(0, |(last, _)| last.saturating_add(1));
+        let number = self.outcomes.last_key_value().map_or(0, |(last, _)| last.plus(1));
         self.load_outcome(number, outcome);
-        let evicted = if self.outcomes.len() > MAX_TRANSACTION_OUTCOMES {
-            self.outcomes.pop_first()
-        } else {
-            None
-        };
-        if let Some((_, oldest)) = evicted {
+
+        if self.outcomes.len() > MAX_TRANSACTION_OUTCOMES
+            && let Some((evicted, oldest)) = self.outcomes.pop_first()
+        {
             self.outcome_by_id.remove(&oldest.id);
+            return (number, Some(evicted));
         }
-        (number, evicted.map(|(number, _)| number))
+        (number, None)
     }
 
     /// Loads the row of an outcome.

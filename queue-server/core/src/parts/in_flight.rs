@@ -1,7 +1,7 @@
-//! What is in flight: which deliveries hold which messages until when.
+//! What is in flight: which messages are leased, by which deliveries, and until when.
 //!
-//! A *lease* keeps a message invisible until a deadline. A consumer holds it, and the number of the
-//! delivery is the consumer's receipt. Or another shard holds it: the message is *in transit* (see
+//! A *lease* keeps a message invisible until a deadline. Usually it belongs to a consumer, and the number of
+//! the delivery is the consumer's receipt. Otherwise the message is *in transit* to another shard (see
 //! `transfer::remote`), and the receipt is not valid.
 //!
 //! The leases of up to 32 consecutive delivery numbers share a row, which is called a pack:
@@ -17,6 +17,7 @@
 //! Invariant: runs that continue each other are merged, so the same leases compare equal.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use tercet_machine::{Count as _, DecodeError, Layout, Rows, TimestampMs};
 
@@ -35,7 +36,7 @@ pub(crate) struct Lease {
     pub(crate) seq: u64,
     pub(crate) deadline: TimestampMs,
     pub(crate) attempts: DeliveryAttempts,
-    /// Time from the receive to the deadline, while a consumer holds it. In transit it is the number
+    /// Time from the receive to the deadline, if a consumer has the lease. In transit it is the number
     /// of the target's shard, or `DOUBTFUL_TRANSIT_MS` if the answer may have been lost in a recovery.
     pub(crate) length_ms: u32,
     /// The message was sent to another shard, which has not answered yet. Its body is not stored
@@ -53,8 +54,8 @@ impl Lease {
         now: TimestampMs,
         duration_ms: u64,
     ) -> Self {
-        let (deadline, length_ms) =
-            (now.plus(duration_ms), u32::try_from(duration_ms).unwrap_or(u32::MAX));
+        let deadline = now.plus(duration_ms);
+        let length_ms = u32::try_from(duration_ms).unwrap_or(u32::MAX);
         Self { seq, deadline, attempts, length_ms, is_in_transit: false }
     }
 
@@ -89,6 +90,7 @@ impl LeaseRun {
         self.delivery.plus(self.count)
     }
 
+    /// The run without its first `steps` leases, which may be all of them.
     const fn skip(self, steps: u64) -> Self {
         Self {
             delivery: self.delivery.plus(steps),
@@ -109,7 +111,7 @@ impl LeaseRun {
 
     /// Both as one run, if `next` continues this one.
     fn join(self, next: Self) -> Option<Self> {
-        let joined = Self { count: self.count.saturating_add(next.count), ..self };
+        let joined = Self { count: self.count.plus(next.count), ..self };
         if joined.skip(self.count) == next { Some(joined) } else { None }
     }
 }
@@ -133,9 +135,9 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
-    /// Leases held by consumers, including expired ones that no tick has ended yet.
-    pub(crate) fn held_by_consumers(&self) -> u64 {
-        self.len().saturating_sub(self.in_transit())
+    /// The number of leases that consumers have, including expired ones that no tick has ended yet.
+    pub(crate) fn leased_to_consumers(&self) -> u64 {
+        self.len().minus(self.in_transit())
     }
 
     /// The number of messages in transit.
@@ -154,17 +156,20 @@ impl Leases {
 
     /// The lease of the message at `seq`. Unless it is in a batch, this scans every lease.
     pub(crate) fn at_position(&self, seq: u64) -> Option<(DeliveryNumber, Lease)> {
-        let in_batch = self.in_batches.get(&seq).copied();
-        let delivery = in_batch.or_else(|| Some(self.iter().find(|(_, it)| it.seq == seq)?.0))?;
-        Some((delivery, self.get(delivery)?))
+        match self.in_batches.get(&seq) {
+            Some(&delivery) => Some((delivery, self.get(delivery)?)),
+            None => self.iter().find(|(_, lease)| lease.seq == seq),
+        }
     }
 
     /// The positions and deliveries within `from..to` that are in batches of message groups.
     pub(crate) fn in_batches(
         &self,
-        (from, to): (u64, u64),
+        seqs: Range<u64>,
     ) -> impl Iterator<Item = (u64, DeliveryNumber)> {
-        self.in_batches.range(from.min(to)..to).map(|(seq, delivery)| (*seq, *delivery))
+        // A map panics on a range that starts after its end.
+        let start = seqs.start.min(seqs.end);
+        self.in_batches.range(start..seqs.end).map(|(seq, delivery)| (*seq, *delivery))
     }
 
     /// Marks leases as part of a batch of their message group.
@@ -203,7 +208,7 @@ impl Leases {
         self.runs.range(start..).map(move |(_, run)| run.starting_at(delivery))
     }
 
-    /// Adds leases, or replaces those of the same deliveries, and then returns the first of those.
+    /// Adds leases, or replaces those of the same deliveries. Returns the first replaced lease.
     ///
     /// Invariant: the deliveries are all new, or all in one run.
     pub(crate) fn put(&mut self, run: LeaseRun) -> Option<Lease> {
@@ -226,7 +231,7 @@ impl Leases {
         }
 
         self.put_entry(merged);
-        self.len = self.len.saturating_add(run.count);
+        self.len.increase(run.count);
         replaced
     }
 
@@ -277,7 +282,7 @@ impl Leases {
     /// Writes the changed packs.
     pub(crate) fn write(&mut self, queue: QueueId, rows: &mut Rows) {
         for pack in std::mem::take(&mut self.dirty_packs) {
-            let end = DeliveryNumber(pack_start(pack.saturating_add(1)));
+            let end = DeliveryNumber(pack_start(pack.plus(1)));
             let runs = self
                 .runs_from(DeliveryNumber(pack_start(pack)))
                 .take_while(|run| run.delivery < end);
@@ -321,28 +326,44 @@ impl Leases {
 
     /// Up to `count` leases that have ended at `now`, with their positions, the earliest first.
     ///
-    /// If there are more, one tenant's burst must not delay the others. So half of the places are for
-    /// the first few leases of each lane, and a quarter for those that have ended last.
+    /// If there are more, one tenant's burst must not delay the others. So half of the result is reserved
+    /// for the first few leases of each lane, and a quarter for those that have ended last.
     pub(crate) fn list_due(&self, now: TimestampMs, count: usize) -> Vec<(DeliveryNumber, u64)> {
         let due = self.by_deadline.range(..=(now, DeliveryNumber(u64::MAX)));
         let due = due.filter_map(|(_, first)| self.runs.get(first)).flat_map(|run| run.iter());
-        let due = due.map(|(delivery, lease)| (lease.deadline, delivery, lease.seq));
-
-        let mut seen: BTreeMap<u32, usize> = BTreeMap::new();
-        let first_of_lanes = due.clone().filter(|(.., seq)| {
-            let seen = seen.entry(lane_of(*seq)).or_default();
-            *seen = seen.saturating_add(1);
-            *seen <= (count / 8).clamp(1, MIN_TICK_SHARE)
+        let due = due.map(|(delivery, lease)| DueLease {
+            deadline: lease.deadline,
+            delivery,
+            seq: lease.seq,
         });
-        let mut chosen: BTreeSet<_> = first_of_lanes.take(count.div_ceil(2)).collect();
-        for entry in due.clone().rev().take(count / 4).chain(due) {
+
+        let max_per_lane = (count / 8).clamp(1, MIN_TICK_SHARE);
+        let mut seen_by_lane: BTreeMap<u32, usize> = BTreeMap::new();
+        let first_of_lanes = due.clone().filter(|lease| {
+            let seen = seen_by_lane.entry(lane_of(lease.seq)).or_default();
+            seen.increase(1);
+            *seen <= max_per_lane
+        });
+        let mut chosen: BTreeSet<DueLease> = first_of_lanes.take(count.div_ceil(2)).collect();
+
+        let latest = due.clone().rev().take(count / 4);
+        for lease in latest.chain(due) {
             if chosen.len() >= count {
                 break;
             }
-            chosen.insert(entry);
+            chosen.insert(lease);
         }
-        chosen.into_iter().map(|(_, delivery, seq)| (delivery, seq)).collect()
+
+        chosen.into_iter().map(|lease| (lease.delivery, lease.seq)).collect()
     }
+}
+
+/// A lease that has ended. The order is that of the deadlines.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct DueLease {
+    deadline: TimestampMs,
+    delivery: DeliveryNumber,
+    seq: u64,
 }
 
 /// The part of a [`LeaseRun`] that is in one pack.

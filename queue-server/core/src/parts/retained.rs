@@ -22,21 +22,23 @@ use crate::collections::packed_map::{PackedMap, PackedSet, narrow};
 use crate::collections::range_set::RangeSet;
 use crate::limits::max_lanes_per_step;
 use crate::model::ids::QueueId;
-use crate::model::position::{lane_end, lane_of, lane_start};
-use crate::parts::ready::lane::OldestMessage;
-use crate::parts::ready::message_index::{page_of, write_ranges};
+use crate::model::position::{OldestMessage, lane_end, lane_of, lane_start};
 use crate::storage::keys;
+use crate::storage::pages::{page_of, write_ranges};
 
 /// The retained messages of one lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 #[bilrost(default_per_field)]
 pub(crate) struct RetainedLane {
     /// No message below this position can be restored.
+    #[bilrost(1)]
     floor: u64,
     /// A lower bound for the position and the enqueue time of the messages that can be restored.
     /// The time is 0 until the next tick has read it from the row of the message.
+    #[bilrost(2)]
     oldest: OldestMessage,
     /// The generation in which the lane was last changed.
+    #[bilrost(3)]
     generation: u32,
     /// Messages that can be restored.
     #[bilrost(ignore)]
@@ -47,6 +49,16 @@ pub(crate) struct RetainedLane {
 }
 
 impl Tagged for RetainedLane {}
+
+impl RetainedLane {
+    /// The key of this lane in [`RetainedMessages::by_age`], if it has messages that can be restored.
+    fn age_key(self, lane: u32) -> Option<[u64; 2]> {
+        if self.len == 0 {
+            return None;
+        }
+        Some([self.oldest.enqueued.0, lane.into()])
+    }
+}
 
 /// The retained messages of one queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -80,6 +92,7 @@ impl RetainedMessages {
 
     /// Messages that can be restored.
     pub(crate) const fn len(&self) -> u64 {
+        debug_assert!(self.stale <= self.positions.len(), "each stale message has a position");
         self.positions.len().saturating_sub(self.stale)
     }
 
@@ -111,10 +124,10 @@ impl RetainedMessages {
     /// A lane as it was last changed, without the effect of later generations.
     fn get_as_stored(&self, lane: u32) -> Option<RetainedLane> {
         let [floor, oldest, enqueued, generation, len, stale] = self.lanes.get([lane.into()])?;
-        let position = |number: u64| number.saturating_add(lane_start(lane));
-        let oldest = OldestMessage { seq: position(oldest), enqueued: TimestampMs(enqueued) };
+        let start = lane_start(lane);
+        let oldest = OldestMessage { seq: start.plus(oldest), enqueued: TimestampMs(enqueued) };
         Some(RetainedLane {
-            floor: position(floor),
+            floor: start.plus(floor),
             oldest,
             generation: narrow(generation),
             len,
@@ -124,21 +137,27 @@ impl RetainedMessages {
 
     fn put(&mut self, lane: u32, state: RetainedLane) {
         let RetainedLane { floor, oldest, generation, len, stale } = state;
-        let number = |seq: u64| seq.saturating_sub(lane_start(lane));
-        let columns =
-            [number(floor), number(oldest.seq), oldest.enqueued.0, generation.into(), len, stale];
+
+        // Positions are packed relative to the lane. Those of a damaged row may lie before it.
+        let start = lane_start(lane);
+        let floor = floor.saturating_sub(start);
+        let oldest_number = oldest.seq.saturating_sub(start);
+
+        let columns = [floor, oldest_number, oldest.enqueued.0, generation.into(), len, stale];
         self.lanes.insert([lane.into()], columns);
     }
 
+    /// A lane as it is now: if it is from an earlier generation, all its messages are stale.
     fn get(&self, lane: u32) -> Option<RetainedLane> {
         let state = self.get_as_stored(lane)?;
         if state.generation == self.generation {
             return Some(state);
         }
+
         // The floor rises only above the last retained message, not to the end of the lane, so that
         // later messages can still be retained when they are acked.
-        let end = self.positions.last_below(lane_end(lane)).unwrap_or_default().saturating_add(1);
-        let stale = state.stale.saturating_add(state.len);
+        let end = self.positions.last_below(lane_end(lane)).unwrap_or_default().plus(1);
+        let stale = state.stale.plus(state.len);
         Some(RetainedLane { floor: state.floor.max(end), len: 0, stale, ..state })
     }
 
@@ -179,6 +198,7 @@ impl RetainedMessages {
         if seq < floor.max(self.floor(lane)) {
             return false;
         }
+
         let oldest = OldestMessage { seq, enqueued: TimestampMs(0) };
         if !self.numbers.contains(lane.into()) {
             self.numbers.update(lane, false, true);
@@ -187,14 +207,15 @@ impl RetainedMessages {
                 RetainedLane { floor, oldest, generation: self.generation, len: 0, stale: 0 },
             );
         }
+
         self.update_generation(lane);
-        self.positions.insert(seq, seq.saturating_add(1));
+        self.positions.insert(seq, seq.plus(1));
         self.dirty_pages.insert(page_of(seq));
         self.change(lane, |lane| {
             if lane.len == 0 || seq < lane.oldest.seq {
                 lane.oldest = oldest;
             }
-            lane.len = lane.len.saturating_add(1);
+            lane.len.increase(1);
         });
         true
     }
@@ -203,12 +224,15 @@ impl RetainedMessages {
     pub(crate) fn take(&mut self, seq: u64) -> Vec<(u64, u64)> {
         let lane = lane_of(seq);
         self.update_generation(lane);
+
         let ranges = self.positions.take_ranges(seq.max(self.floor(lane)), lane_end(lane));
+
         let mut count: u64 = 0;
         for (start, end) in &ranges {
-            self.dirty_pages.extend(page_of(*start)..=page_of(end.saturating_sub(1)));
-            count = count.saturating_add(end.saturating_sub(*start));
+            self.dirty_pages.extend(page_of(*start)..=page_of(end.minus(1)));
+            count.increase(end.minus(*start));
         }
+
         self.change(lane, |lane| lane.len.decrease(count));
         ranges
     }
@@ -217,12 +241,16 @@ impl RetainedMessages {
     pub(crate) fn take_stale(&mut self, count: usize) -> Vec<u64> {
         let mut seqs = Vec::new();
         for _ in 0..max_lanes_per_step() {
-            let first = self.stale_lanes.first_from(0).filter(|_| seqs.len() < count);
-            let Some(lane) = first.map(narrow) else { break };
+            if seqs.len() >= count {
+                break;
+            }
+            let Some(lane) = self.stale_lanes.first_from(0).map(narrow) else { break };
             self.update_generation(lane);
-            let remaining = count.saturating_sub(seqs.len());
+
+            let remaining = count.minus(seqs.len());
             let stale = self.positions.take(lane_start(lane), self.floor(lane), remaining);
             self.dirty_pages.extend(stale.iter().map(|seq| page_of(*seq)));
+
             let removed = u64::try_from(stale.len()).unwrap_or(u64::MAX);
             self.change(lane, |lane| lane.stale.decrease(removed));
             seqs.extend(stale);
@@ -241,17 +269,21 @@ impl RetainedMessages {
         self.change(lane, |lane| {
             lane.floor = lane.floor.max(floor);
             lane.len.decrease(dropped);
-            lane.stale = lane.stale.saturating_add(dropped);
+            lane.stale.increase(dropped);
         });
     }
 
     /// Drops all messages.
     pub(crate) fn drop_all(&mut self) {
-        if self.len() > 0 {
-            self.generation = self.generation.wrapping_add(1);
-            (self.restorable, self.by_age) = Default::default();
-            (self.stale_lanes, self.stale) = (self.numbers.clone(), self.positions.len());
+        if self.len() == 0 {
+            return;
         }
+
+        self.generation = self.generation.wrapping_add(1);
+        self.restorable = RangeSet::default();
+        self.by_age = PackedSet::default();
+        self.stale_lanes = self.numbers.clone();
+        self.stale = self.positions.len();
     }
 
     /// Changes a lane, and updates sums and indexes.
@@ -260,6 +292,7 @@ impl RetainedMessages {
         let mut after = RetainedLane { generation: self.generation, ..before };
         change(&mut after);
         self.update_indexes(lane, before, after);
+
         let is_removed = after.len == 0 && after.stale == 0;
         if is_removed {
             self.lanes.remove([lane.into()]);
@@ -267,6 +300,7 @@ impl RetainedMessages {
         } else {
             self.put(lane, after);
         }
+
         let is_row_changed = (before.floor, before.oldest) != (after.floor, after.oldest);
         // A lane of an earlier generation has no message that can be restored.
         if is_row_changed || is_removed || before.len == 0 {
@@ -275,12 +309,10 @@ impl RetainedMessages {
     }
 
     fn update_indexes(&mut self, lane: u32, before: RetainedLane, after: RetainedLane) {
-        let by_age =
-            |state: RetainedLane| (state.len > 0).then_some([state.oldest.enqueued.0, lane.into()]);
-        self.by_age.replace(by_age(before), by_age(after));
+        self.by_age.replace(before.age_key(lane), after.age_key(lane));
         self.restorable.update(lane, before.len > 0, after.len > 0);
         self.stale_lanes.update(lane, before.stale > 0, after.stale > 0);
-        self.stale = self.stale.saturating_sub(before.stale).saturating_add(after.stale);
+        self.stale = self.stale.minus(before.stale).plus(after.stale);
     }
 
     /// Writes the changed pages and lanes.
@@ -288,6 +320,7 @@ impl RetainedMessages {
         for page in std::mem::take(&mut self.dirty_pages) {
             write_ranges(&self.positions, page, keys::retained(queue, page), rows);
         }
+
         for lane in std::mem::take(&mut self.dirty_lanes) {
             let key = keys::retained_lane(queue, u64::from(lane));
             match self.get_as_stored(lane) {
@@ -306,13 +339,15 @@ impl RetainedMessages {
     }
 
     /// Loads the retained positions `from..to` of one lane.
-    pub(crate) fn load(&mut self, (from, to): (u64, u64)) -> Result<(), DecodeError> {
+    pub(crate) fn load(&mut self, from: u64, to: u64) -> Result<(), DecodeError> {
         let lane = lane_of(from);
         let state = self.get_as_stored(lane);
         let mut state = state.ok_or(DecodeError::Invalid("lane of a retained message"))?;
-        let stale = state.floor.clamp(from, to).saturating_sub(from);
-        state.stale = state.stale.saturating_add(stale);
-        state.len = state.len.saturating_add(to.saturating_sub(from).saturating_sub(stale));
+
+        let stale = state.floor.clamp(from, to).minus(from);
+        state.stale.increase(stale);
+        state.len.increase(to.minus(from).minus(stale));
+
         self.positions.insert(from, to);
         self.put(lane, state);
         Ok(())
@@ -321,7 +356,7 @@ impl RetainedMessages {
     /// Builds the sums and indexes, after all rows are loaded.
     pub(crate) fn finish_loading(&mut self) {
         let numbers = self.numbers.clone();
-        for lane in numbers.within(0, u64::MAX).flat_map(|(from, to)| from..to).map(narrow) {
+        for lane in numbers.iter().map(narrow) {
             let Some(state) = self.get(lane) else { continue };
             self.update_indexes(lane, RetainedLane { len: 0, stale: 0, ..state }, state);
         }

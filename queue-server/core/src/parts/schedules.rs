@@ -46,7 +46,7 @@ impl Schedules {
         self.load(schedule);
     }
 
-    /// Refuses: `ScheduleMissing`.
+    /// Deletes a schedule. Refuses: `ScheduleMissing`.
     pub(crate) fn delete(&mut self, name: &str, rows: &mut Rows) -> Result<(), Refusal> {
         self.by_name.remove(name).ok_or(Refusal::ScheduleMissing)?;
         rows.delete(keys::schedule(self.queue, name));
@@ -55,9 +55,14 @@ impl Schedules {
 
     /// Removes up to `count` schedules, because the queue is migrated or deleted.
     pub(crate) fn take(&mut self, count: usize, rows: &mut Rows) -> Vec<Schedule> {
-        let taken: Vec<_> = std::iter::from_fn(|| self.by_name.pop_first()).take(count).collect();
-        taken.iter().for_each(|(name, _)| rows.delete(keys::schedule(self.queue, name)));
-        taken.into_iter().map(|(_, schedule)| schedule).collect()
+        let mut taken = Vec::new();
+        while taken.len() < count
+            && let Some((name, schedule)) = self.by_name.pop_first()
+        {
+            rows.delete(keys::schedule(self.queue, &name));
+            taken.push(schedule);
+        }
+        taken
     }
 
     pub(crate) fn load(&mut self, schedule: Schedule) {

@@ -1,7 +1,7 @@
 //! Unique keys, and the message that each belongs to. `queue::duplicates` decides whether that message
-//! still keeps others out.
+//! still makes a new one with its key a duplicate.
 //!
-//! A send reads no rows, so the keys are in memory, as hashes. Each takes about as much as a lane,
+//! A send reads no rows, so the keys are in memory, as hashes. Each takes about as much memory as a lane,
 //! and counts as one. A purge starts a new generation; the keys of earlier ones match nothing, and
 //! are removed with their messages.
 
@@ -19,18 +19,23 @@ pub(crate) type HashedKey = [u64; 3];
 
 /// Where the message with a key is, so that a send can replace it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
-pub(crate) enum HolderPlace {
+pub(crate) enum OwnerPlace {
     #[bilrost(tag(1), message)]
     Half,
     #[bilrost(tag(2), message)]
-    Delayed { lane: u32, due: TimestampMs },
+    Delayed {
+        #[bilrost(1)]
+        lane: u32,
+        #[bilrost(2)]
+        due: TimestampMs,
+    },
     #[bilrost(3)]
     Position(u64),
 }
 
-tercet_machine::tagged_enum!(HolderPlace::Half);
+tercet_machine::tagged_enum!(OwnerPlace::Half);
 
-impl HolderPlace {
+impl OwnerPlace {
     fn to_columns(self) -> [u64; 3] {
         match self {
             Self::Half => [0, 0, 0],
@@ -53,16 +58,17 @@ impl HolderPlace {
 
 /// The message that a key belongs to.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Holder {
+pub(crate) struct KeyOwner {
     pub(crate) message: Accepted,
-    pub(crate) place: HolderPlace,
+    pub(crate) place: OwnerPlace,
     /// See [`UniqueMode::UntilDeleted`].
     pub(crate) is_until_deleted: bool,
 }
 
-impl Holder {
-    /// Whether `message` gets the key at a new place. In a migration, a message may find its key with one
-    /// in flight that it has taken it from.
+impl KeyOwner {
+    /// Whether `message`, which has arrived at a new place, takes the key over from this owner. That is so if it
+    /// is the owner, or has replaced the owner. During a migration, a replaced message that is still in flight
+    /// may get the key here first.
     pub(crate) fn yields_to(&self, message: &MessageRow) -> bool {
         let has_replaced = message.unique_mode == UniqueMode::Replace
             && self.is_until_deleted
@@ -74,11 +80,15 @@ impl Holder {
 /// The row of a key, under the id of its message. A duplicate is answered from it.
 #[derive(Debug, bilrost::Message)]
 pub(crate) struct UniqueKeyRow {
-    #[bilrost(encoding(packed))]
+    #[bilrost(tag(1), encoding(packed))]
     key: HashedKey,
+    #[bilrost(2)]
     sent: TimestampMs,
+    #[bilrost(3)]
     sequence: u64,
-    place: HolderPlace,
+    #[bilrost(4)]
+    place: OwnerPlace,
+    #[bilrost(5)]
     is_until_deleted: bool,
 }
 
@@ -87,7 +97,7 @@ impl Tagged for UniqueKeyRow {}
 /// The unique keys of one queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UniqueKeys {
-    /// The columns of each key's [`Holder`].
+    /// The columns of each key's [`KeyOwner`].
     by_key: PackedMap<3, 7>,
     by_id: PackedMap<1, 3>,
 }
@@ -97,28 +107,29 @@ impl UniqueKeys {
         self.by_id.len() as u64
     }
 
-    pub(crate) fn holder_of(&self, key: HashedKey) -> Option<Holder> {
+    pub(crate) fn owner_of_key(&self, key: HashedKey) -> Option<KeyOwner> {
         let [id, sent, sequence, is_until_deleted, place @ ..] = self.by_key.get(key)?;
-        Some(Holder {
+        Some(KeyOwner {
             message: Accepted { id: MessageId(id), sequence, sent: TimestampMs(sent) },
-            place: HolderPlace::from_columns(place),
+            place: OwnerPlace::from_columns(place),
             is_until_deleted: is_until_deleted != 0,
         })
     }
 
-    /// Gives a key to a message, and takes it from any other.
+    /// Gives a key to a message, and takes it from its former owner.
     pub(crate) fn assign(
         &mut self,
         queue: QueueId,
         key: HashedKey,
         message: &MessageRow,
-        place: HolderPlace,
+        place: OwnerPlace,
         rows: &mut Rows,
     ) {
-        if let Some(former) = self.holder_of(key) {
-            self.release(queue, former.message.id, rows);
+        if let Some(former) = self.owner_of_key(key) {
+            self.free(queue, former.message.id, rows);
         }
-        self.release(queue, message.id, rows);
+        self.free(queue, message.id, rows);
+
         let MessageRow { id, sent, sequence, unique_mode, .. } = *message;
         let is_until_deleted = unique_mode == UniqueMode::UntilDeleted;
         let row = UniqueKeyRow { key, sent, sequence, place, is_until_deleted };
@@ -127,7 +138,7 @@ impl UniqueKeys {
     }
 
     /// Frees the key of a message, if it has one.
-    pub(crate) fn release(&mut self, queue: QueueId, id: MessageId, rows: &mut Rows) {
+    pub(crate) fn free(&mut self, queue: QueueId, id: MessageId, rows: &mut Rows) {
         if let Some(key) = self.by_id.get([id.0]) {
             self.by_id.remove([id.0]);
             self.by_key.remove(key);

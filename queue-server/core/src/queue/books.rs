@@ -2,20 +2,25 @@
 //!
 //! Invariant: every message that leaves is counted by [`Queue::count_departures`].
 
-use tercet_machine::TimestampMs;
+use tercet_machine::{Count as _, TimestampMs};
 
 use crate::limits::RECENT_EXPIRY_MS;
 use crate::model::departure::Departure;
+use crate::model::totals::QueueTotals;
 use crate::queue::state::Queue;
 
 impl Queue {
+    /// The cumulative counters of what came in and left.
+    pub(crate) const fn totals(&self) -> &QueueTotals {
+        &self.counters.totals
+    }
+
     /// Books messages that leave this queue.
-    pub(crate) fn count_departures(&mut self, reason: Departure, count: u64, now: TimestampMs) {
-        let total = self.counters.totals.left_mut(reason);
-        *total = total.saturating_add(count);
+    pub(super) fn count_departures(&mut self, reason: Departure, count: u64, now: TimestampMs) {
+        self.counters.totals.left_mut(reason).increase(count);
 
         if matches!(reason, Departure::Expired | Departure::GivenUp) {
-            self.counters.recently_expired = self.recently_expired(now).saturating_add(count);
+            self.counters.recently_expired = self.recently_expired(now).plus(count);
             self.counters.last_expiry = now;
         }
     }
@@ -28,18 +33,20 @@ impl Queue {
 
     /// Call this when a migration has brought all messages. If one of its shards was recovered meanwhile, some
     /// are lost, or have come without their totals.
-    pub(crate) fn book_migration_difference(&mut self, now: TimestampMs) {
+    pub(super) fn book_migration_difference(&mut self, now: TimestampMs) {
         let entered = self.counters.totals.entered();
         let accounted_for = self.accounted_for();
 
-        self.count_departures(Departure::Lost, entered.saturating_sub(accounted_for), now);
-        let arrived = &mut self.counters.totals.arrived;
-        *arrived = arrived.saturating_add(accounted_for.saturating_sub(entered));
+        let lost = entered.saturating_sub(accounted_for);
+        let unannounced = accounted_for.saturating_sub(entered);
+        self.count_departures(Departure::Lost, lost, now);
+        self.counters.totals.arrived.increase(unannounced);
     }
 
-    /// The messages that are stored here or have left. That equals those that came in, except during a migration.
+    /// The messages that are stored here or have left. That equals those that came in, except during a
+    /// migration.
     pub(crate) fn accounted_for(&self) -> u64 {
         let left = Departure::ALL.map(|reason| self.counters.totals.left(reason));
-        left.into_iter().fold(self.count(), u64::saturating_add)
+        left.into_iter().fold(self.count(), u64::plus)
     }
 }

@@ -18,7 +18,7 @@ use crate::model::queue_kind::QueueKind;
 use crate::model::refusal::Refusal;
 use crate::model::reply::{Accepted, Reply};
 use crate::parts::dedup::{DedupKey, FirstResult};
-use crate::parts::unique_keys::{HashedKey, Holder, HolderPlace};
+use crate::parts::unique_keys::{HashedKey, KeyOwner, OwnerPlace};
 use crate::queue::send::PerMessage;
 use crate::queue::state::Queue;
 
@@ -48,12 +48,18 @@ impl Queue {
         }
     }
 
+    /// Adds the keys to prefetch for an idempotency key, or for a migrated deduplication id.
+    pub(crate) fn prefetch_dedup_key(&self, key: &DedupKey, keys: &mut Vec<Key>) {
+        self.dedup.prefetch_entry(key, keys);
+    }
+
     /// Adds the keys to prefetch for a message, both per queue and per message group: an earlier
     /// command of the same batch may change `dedup_per_group`.
     pub(crate) fn prefetch_dedup_id(&self, group: &str, id: &str, keys: &mut Vec<Key>) {
         if id.is_empty() {
             return;
         }
+
         self.dedup.prefetch_entry(&DedupKey::message("", id), keys);
         if !group.is_empty() {
             self.dedup.prefetch_entry(&DedupKey::message(group, id), keys);
@@ -63,8 +69,12 @@ impl Queue {
     /// The deduplication key of a message, or `None` if the message is not deduplicated.
     pub(crate) fn dedup_key(&self, group: &str, id: &str) -> Option<DedupKey> {
         let attributes = &self.definition.attributes;
+        if attributes.dedup_window_s == 0 || id.is_empty() {
+            return None;
+        }
+
         let group = if attributes.dedup_per_group { group } else { "" };
-        (attributes.dedup_window_s > 0 && !id.is_empty()).then(|| DedupKey::message(group, id))
+        Some(DedupKey::message(group, id))
     }
 
     /// Returns for each message of a send, given its key, whether it is a duplicate.
@@ -75,15 +85,21 @@ impl Queue {
         rows: &Rows,
     ) -> PerMessage<Duplicate> {
         let mut first_index: BTreeMap<&DedupKey, usize> = BTreeMap::new();
-        let classify = |index: usize| {
-            let Some(Some(key)) = keys.get(index) else { return Duplicate::No };
+        let mut checks = PerMessage::with_capacity(keys.len());
+        for (index, key) in keys.iter().enumerate() {
+            let Some(key) = key else {
+                checks.push(Duplicate::No);
+                continue;
+            };
             if let Some(FirstResult::Message(original)) = self.dedup.first_result(key, now, rows) {
-                return Duplicate::OfMessage(original);
+                checks.push(Duplicate::OfMessage(original));
+                continue;
             }
-            let original_index = *first_index.entry(key).or_insert(index);
-            if original_index == index { Duplicate::No } else { Duplicate::InBatch(original_index) }
-        };
-        (0..keys.len()).map(classify).collect()
+
+            let first = *first_index.entry(key).or_insert(index);
+            checks.push(if first == index { Duplicate::No } else { Duplicate::InBatch(first) });
+        }
+        checks
     }
 
     /// The answer to a send or publish of `count` messages, if its idempotency key is remembered.
@@ -98,14 +114,18 @@ impl Queue {
         let FirstResult::Send(reply) = self.dedup.first_result(key?, now, rows)? else {
             return None;
         };
+
         let has_same_count = matches!(
             &reply, Reply::Sent { ids, .. } | Reply::Published { ids, .. } if ids.len() == count
         );
-        Some(Refusal::IdempotencyKeyReused.unless(has_same_count).map(|()| reply))
+        if !has_same_count {
+            return Some(Err(Refusal::IdempotencyKeyReused));
+        }
+        Some(Ok(reply))
     }
 
     /// Remembers a result from `now` on. Invariant: the row of the key was prefetched.
-    pub(crate) fn remember_result(
+    pub(super) fn remember_result(
         &mut self,
         key: DedupKey,
         result: FirstResult,
@@ -117,48 +137,62 @@ impl Queue {
             DedupKey::Send(_) | DedupKey::Receive(_) => IDEMPOTENCY_WINDOW_S,
         };
         let entry = self.dedup.new_entry(key, result, now, window_s);
+
         // A migration sends keys in the order in which they end, and may have passed this one.
         if let Some(DedupCopyTarget { destination, queue: target }) = self.dedup_copy_target {
             let ids = vec![entry.clone()];
             let record = OutboxRecord::Migration(MigrationMessage::DedupIds { target, ids });
             rows.post(destination, record.to_bytes());
         }
+
         self.dedup.put_entry(entry, rows);
     }
 
     fn hashed_key(&self, key: &str) -> Option<HashedKey> {
-        let hash = (!key.is_empty()).then(|| NameHash::new(self.lanes.hash_key(), key))?;
+        if key.is_empty() {
+            return None;
+        }
+
+        let hash = NameHash::new(self.lanes.hash_key(), key);
         Some([self.lanes.generation().into(), hash.high.into(), hash.low])
     }
 
-    /// The message that keeps others with this unique key out. An empty key is none.
-    fn holder_of(&self, key: &str) -> Option<Holder> {
-        let holds_key = |holder: &Holder| match holder.place {
-            HolderPlace::Half | HolderPlace::Delayed { .. } => true,
-            HolderPlace::Position(seq) if holder.is_until_deleted => {
-                // One without attempts only waits to become a dead letter.
+    /// The message that owns this unique key, so that no other one with it is stored. An empty key has no owner.
+    fn owner_of_key(&self, key: &str) -> Option<KeyOwner> {
+        self.unique_keys
+            .owner_of_key(self.hashed_key(key)?)
+            .filter(|owner| self.still_owns_key(owner))
+    }
+
+    fn still_owns_key(&self, owner: &KeyOwner) -> bool {
+        match owner.place {
+            OwnerPlace::Half | OwnerPlace::Delayed { .. } => true,
+            OwnerPlace::Position(seq) if owner.is_until_deleted => {
+                // A message that has used up its attempts only waits to become a dead letter.
                 let is_spent =
                     self.is_unleased(seq) && self.has_exhausted_attempts(&self.attempts.get(seq));
                 !self.is_dropped(seq) && !is_spent
             }
-            HolderPlace::Position(seq) => {
+            OwnerPlace::Position(seq) => {
                 self.is_visible(seq) && self.attempts.get(seq).received == 0
             }
-        };
-        self.unique_keys.holder_of(self.hashed_key(key)?).filter(holds_key)
+        }
     }
 
     /// Marks the messages of a send as duplicates whose unique keys are taken.
-    pub(crate) fn find_taken_keys(&self, messages: &[NewMessage], checks: &mut [Duplicate]) {
+    pub(super) fn find_taken_keys(&self, messages: &[NewMessage], checks: &mut [Duplicate]) {
         let mut new_keys: BTreeMap<&str, usize> = BTreeMap::new();
         for (index, (message, check)) in messages.iter().zip(checks).enumerate() {
             let key = message.unique_key.as_str();
             if key.is_empty() || *check != Duplicate::No {
                 continue;
             }
-            let in_batch = new_keys.get(key).map(|first| Duplicate::InBatch(*first));
-            let in_queue = || Some(Duplicate::OfMessage(self.holder_of(key)?.message));
-            match in_batch.or_else(in_queue) {
+
+            let duplicate = match new_keys.get(key) {
+                Some(first) => Some(Duplicate::InBatch(*first)),
+                None => self.owner_of_key(key).map(|owner| Duplicate::OfMessage(owner.message)),
+            };
+            match duplicate {
                 Some(duplicate) if message.unique_mode != UniqueMode::Replace => *check = duplicate,
                 _ => {
                     new_keys.insert(key, index);
@@ -170,71 +204,77 @@ impl Queue {
     /// The message of which a published one is a duplicate by its unique key. Copies may overtake
     /// each other, so none replaces a message that was sent later. One that seems to be from the future
     /// was sent before the time was set back.
-    pub(crate) fn original_of_copy(&self, copy: &MessageRow, now: TimestampMs) -> Option<Accepted> {
-        let holder = self.holder_of(&copy.unique_key)?.message;
-        let is_later = copy.sent < holder.sent && holder.sent <= now.plus(MAX_CLOCK_SKEW_MS);
-        (copy.unique_mode != UniqueMode::Replace || is_later).then_some(holder)
+    pub(super) fn original_of_copy(&self, copy: &MessageRow, now: TimestampMs) -> Option<Accepted> {
+        let owner = self.owner_of_key(&copy.unique_key)?.message;
+        let is_later = copy.sent < owner.sent && owner.sent <= now.plus(MAX_CLOCK_SKEW_MS);
+        if copy.unique_mode == UniqueMode::Replace && !is_later {
+            return None;
+        }
+        Some(owner)
     }
 
     /// How many messages a send certainly removes by replacing them.
-    pub(crate) fn count_replaced(&self, messages: &[&NewMessage]) -> usize {
+    pub(super) fn count_replaced(&self, messages: &[&NewMessage]) -> usize {
         let replacing =
             messages.iter().filter(|it| it.unique_mode == UniqueMode::Replace && !it.is_half);
         let keys: BTreeSet<&str> = replacing.map(|message| message.unique_key.as_str()).collect();
-        let holders = keys.into_iter().filter_map(|key| self.holder_of(key));
-        holders
-            .filter(|holder| match holder.place {
-                HolderPlace::Delayed { .. } => true,
-                HolderPlace::Position(seq) => self.is_unleased(seq),
-                HolderPlace::Half => false,
+
+        let owners = keys.into_iter().filter_map(|key| self.owner_of_key(key));
+        owners
+            .filter(|owner| match owner.place {
+                OwnerPlace::Delayed { .. } => true,
+                OwnerPlace::Position(seq) => self.is_unleased(seq),
+                OwnerPlace::Half => false,
             })
             .count()
     }
 
-    /// Makes room for a new message that replaces another. One that a consumer holds, or that is not
+    /// Removes the message that `new` replaces, if any. One that is leased, or that is not
     /// committed yet, only loses its key.
-    pub(crate) fn remove_replaced(&mut self, new: &MessageRow, now: TimestampMs, rows: &mut Rows) {
-        let replaces = new.unique_mode == UniqueMode::Replace;
-        let Some(holder) = replaces.then(|| self.holder_of(&new.unique_key)).flatten() else {
+    pub(super) fn remove_replaced(&mut self, new: &MessageRow, now: TimestampMs, rows: &mut Rows) {
+        if new.unique_mode != UniqueMode::Replace {
             return;
-        };
-        let id = holder.message.id;
-        match holder.place {
-            HolderPlace::Delayed { lane, due } => {
+        }
+        let Some(owner) = self.owner_of_key(&new.unique_key) else { return };
+
+        let id = owner.message.id;
+        match owner.place {
+            OwnerPlace::Delayed { lane, due } => {
                 let key = self.waiting.delays.key_of(lane, due, id);
                 self.erase_delayed(key, rows);
             }
-            HolderPlace::Position(seq) if self.is_unleased(seq) => {
+            OwnerPlace::Position(seq) if self.is_unleased(seq) => {
                 self.take_unleased(seq, rows);
                 self.erase(seq, rows);
             }
-            HolderPlace::Position(_) | HolderPlace::Half => {
-                return self.release_unique_key(id, rows);
+            OwnerPlace::Position(_) | OwnerPlace::Half => {
+                return self.free_unique_key(id, rows);
             }
         }
+
         self.count_departures(Departure::Replaced, 1, now);
         self.record_event(NewEvent::new(now, id, EventKind::Deleted, 0), rows);
     }
 
-    /// Records the new place of a message with its unique key, unless another message holds that. A
-    /// dead letter has no key, and what a subscription only forwards gets it in its endpoint.
-    pub(crate) fn claim_unique_key(
+    /// Records the new place of a message with its unique key, unless another message owns the key. A
+    /// dead letter has no key, and a forwarded copy claims its key only in the endpoint queue.
+    pub(super) fn claim_unique_key(
         &mut self,
         message: &MessageRow,
-        place: HolderPlace,
+        place: OwnerPlace,
         rows: &mut Rows,
     ) {
         if let Some(key) = self.hashed_key(&message.unique_key)
             && !message.is_dead_letter()
             && self.kind != QueueKind::Forwarded
-            && self.holder_of(&message.unique_key).is_none_or(|it| it.yields_to(message))
+            && self.owner_of_key(&message.unique_key).is_none_or(|it| it.yields_to(message))
         {
             self.unique_keys.assign(self.id, key, message, place, rows);
         }
     }
 
     /// Frees the unique key of a message that leaves the queue, if it has one.
-    pub(crate) fn release_unique_key(&mut self, id: MessageId, rows: &mut Rows) {
-        self.unique_keys.release(self.id, id, rows);
+    pub(super) fn free_unique_key(&mut self, id: MessageId, rows: &mut Rows) {
+        self.unique_keys.free(self.id, id, rows);
     }
 }

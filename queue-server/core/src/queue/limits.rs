@@ -1,36 +1,38 @@
 //! Enforces the limits of a queue and of its tenants: `throttle` counts, and the scheduler of the
 //! lanes leaves out the tenants that have reached a limit.
 
-use tercet_machine::{Layout as _, Rows, TimestampMs};
+use tercet_machine::TimestampMs;
 
 use crate::collections::packed_map::narrow;
 use crate::limits::{READY_LANES_COUNTED, max_in_flight_per_queue};
 use crate::model::name_hash::NameHash;
 use crate::model::position::lane_of;
-use crate::model::work_outcome::WorkOutcome;
 use crate::parts::in_flight::{LeaseRun, Leases};
 use crate::parts::ready::lanes::Lanes;
 use crate::parts::throttle::WHOLE_QUEUE;
 use crate::parts::throttle::windows::RateWindow;
 use crate::queue::state::Queue;
-use crate::storage::keys;
 
 impl Queue {
     /// The tenant of a lane, if tenants have limits.
     pub(crate) fn limited_tenant(&self, lane: u32) -> Option<NameHash> {
-        let lane = self.throttle.has_tenant_limits().then(|| self.lanes.get(lane)).flatten()?;
-        Some(lane.name.tenant_or_group()).filter(|tenant| *tenant != WHOLE_QUEUE)
+        if !self.throttle.has_tenant_limits() {
+            return None;
+        }
+
+        let tenant = self.lanes.get(lane)?.name.tenant_or_group();
+        if tenant == WHOLE_QUEUE { None } else { Some(tenant) }
     }
 
     /// How many more messages may be in flight, whatever the attributes of the queue say.
     pub(crate) fn in_flight_capacity(&self) -> u64 {
-        max_in_flight_per_queue().saturating_sub(self.leases.held_by_consumers())
+        max_in_flight_per_queue().saturating_sub(self.leases.leased_to_consumers())
     }
 
     /// How many messages the attributes let one receive take now. With limits for tenants it is an
     /// estimate, which is 0 only if there is none.
     pub(crate) fn ready(&self) -> u64 {
-        let ready = if self.throttle.may_hold_back_tenants() {
+        let ready = if self.throttle.may_throttle_tenants() {
             let lanes = self.lanes.in_service_order().take(READY_LANES_COUNTED);
             lanes.map(|lane| self.ready_in(lane)).sum()
         } else {
@@ -41,7 +43,10 @@ impl Queue {
 
     fn ready_in(&self, lane: u32) -> u64 {
         let ready = self.lanes.get(lane).map_or(0, |it| it.ready(self.lanes.has_batches()));
-        self.limited_tenant(lane).map_or(ready, |tenant| ready.min(self.throttle.headroom(tenant)))
+        match self.limited_tenant(lane) {
+            Some(tenant) => ready.min(self.throttle.headroom(tenant)),
+            None => ready,
+        }
     }
 
     /// How many of `wanted` messages the limits allow from a lane at `now`.
@@ -72,65 +77,52 @@ impl Queue {
         }
     }
 
-    /// Counts messages as held by a consumer, or as no longer held.
-    pub(super) fn count_in_flight(&mut self, run: LeaseRun, is_held: bool) {
+    /// Counts messages as in flight, or as no longer in flight.
+    pub(super) fn count_in_flight(&mut self, run: LeaseRun, is_in_flight: bool) {
         for subject in self.subjects_of(lane_of(run.first.seq)) {
-            self.throttle.count_in_flight(subject, run.count, is_held);
+            self.throttle.count_in_flight(subject, run.count, is_in_flight);
             self.update_throttled(subject);
         }
     }
 
-    /// Visits a limited number of the windows that are due.
-    pub(crate) fn end_due_slots(&mut self, now: TimestampMs) -> WorkOutcome {
-        let Some(subjects) = self.throttle.step(now) else { return WorkOutcome::NotDue };
-        subjects.into_iter().for_each(|subject| self.update_throttled(subject));
-        WorkOutcome::Readied(self.id)
-    }
-
     /// Removes a limited number of windows, because the queue is migrated or deleted.
-    pub(crate) fn take_windows(&mut self) -> Vec<RateWindow> {
+    pub(super) fn take_windows(&mut self) -> Vec<RateWindow> {
         let taken = self.throttle.take_windows();
-        taken.iter().for_each(|window| self.update_throttled(window.subject()));
+        for window in &taken {
+            self.update_throttled(window.subject());
+        }
         taken
     }
 
     /// Adds a window that a migration has brought.
-    pub(crate) fn add_window(&mut self, window: RateWindow) {
+    pub(super) fn add_window(&mut self, window: RateWindow) {
         let subject = window.subject();
         self.throttle.add_window(window);
         self.update_throttled(subject);
     }
 
     /// Updates the state after the limits were set. It visits every lease.
-    pub(crate) fn apply_limits(&mut self) {
-        let held = tenants_in_flight(&self.leases, &self.lanes);
+    pub(super) fn apply_limits(&mut self) {
+        let in_flight = tenants_in_flight(&self.leases, &self.lanes);
         let changed = self.throttle.set_limits(
             &self.definition.attributes.in_effect(),
             self.lanes.hash_key(),
-            held,
+            in_flight,
         );
-        changed.into_iter().for_each(|subject| self.update_throttled(subject));
-    }
-
-    /// Removes the overrides whose time is over.
-    pub(crate) fn end_overrides(&mut self, now: TimestampMs, rows: &mut Rows) -> WorkOutcome {
-        if self.definition.attributes.next_override_end().is_none_or(|end| end > now) {
-            return WorkOutcome::NotDue;
+        for subject in changed {
+            self.update_throttled(subject);
         }
-        self.definition.attributes.overrides.retain(|it| it.until.is_none_or(|end| end > now));
-        self.apply_limits();
-        rows.put(keys::definition(self.id), self.definition.to_bytes());
-        WorkOutcome::Readied(self.id)
     }
 
     /// Call this after the leases and windows are loaded, and before the lanes are put in order.
-    pub(crate) fn load_limits(&mut self) {
-        let held = tenants_in_flight(&self.leases, &self.lanes);
+    pub(super) fn load_limits(&mut self) {
+        let in_flight = tenants_in_flight(&self.leases, &self.lanes);
         self.throttle.load_limits(
             &self.definition.attributes.in_effect(),
             self.lanes.hash_key(),
-            held,
+            in_flight,
         );
+
         let tenants = self.throttle.subjects().filter(|subject| *subject != WHOLE_QUEUE);
         self.lanes.load_throttled(tenants.filter(|tenant| self.throttle.headroom(*tenant) == 0));
     }
@@ -139,15 +131,15 @@ impl Queue {
         self.throttle.subjects_of(self.limited_tenant(lane).unwrap_or(WHOLE_QUEUE))
     }
 
-    fn update_throttled(&mut self, subject: NameHash) {
+    pub(super) fn update_throttled(&mut self, subject: NameHash) {
         if subject != WHOLE_QUEUE {
             self.lanes.set_throttled(subject, self.throttle.headroom(subject) == 0);
         }
     }
 }
 
-/// The tenant of each message that a consumer holds.
+/// The tenant of each message that is leased to a consumer.
 fn tenants_in_flight(leases: &Leases, lanes: &Lanes) -> impl Iterator<Item = NameHash> {
-    let held = leases.iter().filter(|(_, lease)| !lease.is_in_transit);
-    held.filter_map(|(_, lease)| Some(lanes.get(lane_of(lease.seq))?.name.tenant_or_group()))
+    let in_flight = leases.iter().filter(|(_, lease)| !lease.is_in_transit);
+    in_flight.filter_map(|(_, lease)| Some(lanes.get(lane_of(lease.seq))?.name.tenant_or_group()))
 }

@@ -4,7 +4,7 @@
 //! `lanes`), and `fair_scheduler` decides which lane is served next, within the limits of
 //! `throttle`.
 
-use tercet_machine::{Context, Rows};
+use tercet_machine::{Context, Count as _, Rows};
 
 use crate::collections::packed_map::narrow;
 use crate::limits::{MAX_BATCH, MAX_LEASE_MS};
@@ -41,21 +41,23 @@ impl Queue {
     ) -> Result<Reply, Refusal> {
         let lease_ms = self.lease_ms(options)?;
         let capacity = options.shard_capacity.min(self.in_flight_capacity());
-        Refusal::TooManyLeased.unless(capacity > 0 || self.ready() == 0)?;
+        if capacity == 0 && self.ready() > 0 {
+            return Err(Refusal::TooManyLeased);
+        }
         let count = options.count.min(capacity.try_into().unwrap_or(usize::MAX));
 
         let mut deliveries = Vec::new();
         let mut passed_over = 0_usize;
         let mut throttled = 0_usize;
-        while deliveries.len() < count && passed_over.saturating_add(throttled) < MAX_BATCH {
+        while deliveries.len() < count && passed_over.plus(throttled) < MAX_BATCH {
             let Some((lane, is_only)) = self.lanes.next_to_serve() else { break };
-            let wanted = self.allowed(lane, count.saturating_sub(deliveries.len()), context.now);
+            let wanted = self.allowed(lane, count.minus(deliveries.len()), context.now);
             if self.throttle.headroom(WHOLE_QUEUE) == 0 {
                 break;
             }
-            // The window of its tenant had a former rate.
+            // The tenant's window was filled under an earlier rate.
             if wanted == 0 {
-                throttled = throttled.saturating_add(1);
+                throttled.increase(1);
                 continue;
             }
 
@@ -75,7 +77,7 @@ impl Queue {
                             leases.map(|((receipt, lease), id)| leased_message(id, receipt, lease)),
                         );
                     }
-                    None => passed_over = passed_over.saturating_add(narrow(run.count)),
+                    None => passed_over.increase(narrow(run.count)),
                 }
             }
         }
@@ -83,10 +85,11 @@ impl Queue {
         if lease_ms == 0 {
             // Leases of zero duration end now, not at a tick: the next receive must find the
             // messages.
-            deliveries
-                .iter()
-                .for_each(|delivery| self.expire_at_once(context, delivery.receipt, rows));
+            for delivery in &deliveries {
+                self.expire_at_once(context, delivery.receipt, rows);
+            }
         }
+
         if deliveries.is_empty() {
             return Ok(Reply::Empty);
         }
@@ -101,24 +104,18 @@ impl Queue {
         options: ReceiveOptions,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        let (now, lease_ms) = (context.now, self.lease_ms(options)?);
+        let now = context.now;
+        let lease_ms = self.lease_ms(options)?;
+
         let first_result = self.dedup.first_result(&key, now, rows);
         let leases = first_result.and_then(|first_result| self.unchanged_leases(&first_result));
-        let reply = match leases
-            .filter(|leases| leases.iter().all(|(_, lease)| now < lease.deadline))
-        {
-            None => self.receive(context, options, rows)?,
-            Some(leases) => {
-                let restart = |(receipt, lease): (DeliveryNumber, Lease)| {
-                    let lease = Lease::new(lease.seq, lease.attempts, now, lease_ms);
-                    let message = self.index.run_at(lease.seq, 1);
-                    self.set_deadlines(context, LeaseRun::single(receipt, lease), message, rows);
-                    leased_message(message.id, receipt, lease)
-                };
-                let deliveries = leases.into_iter().map(restart).collect();
-                Reply::Received { deliveries, has_passed_over: false }
+        let reply = match leases {
+            Some(leases) if leases.iter().all(|(_, lease)| now < lease.deadline) => {
+                self.restart_leases(context, leases, lease_ms, rows)
             }
+            _ => self.receive(context, options, rows)?,
         };
+
         if let Reply::Received { deliveries, .. } = &reply {
             let receipts = deliveries.iter().map(|delivery| delivery.receipt).collect();
             let result = FirstResult::Receive { deadline: now.plus(lease_ms), receipts };
@@ -127,22 +124,42 @@ impl Queue {
         Ok(reply)
     }
 
+    /// Answers a repeated receive: its leases begin again, with the same receipts.
+    fn restart_leases(
+        &mut self,
+        context: &Context,
+        leases: Vec<(DeliveryNumber, Lease)>,
+        lease_ms: u64,
+        rows: &mut Rows,
+    ) -> Reply {
+        let mut deliveries = Vec::with_capacity(leases.len());
+        for (receipt, lease) in leases {
+            let lease = Lease::new(lease.seq, lease.attempts, context.now, lease_ms);
+            let message = self.index.run_at(lease.seq, 1);
+            self.set_deadlines(context, LeaseRun::single(receipt, lease), message, rows);
+            deliveries.push(leased_message(message.id, receipt, lease));
+        }
+        Reply::Received { deliveries, has_passed_over: false }
+    }
+
     /// The leases of an earlier receive with the same idempotency key, up to the first that was ended
     /// or changed since, or whose message was purged or has expired. The leader ends the last ones if
     /// their messages do not fit into its reply. Returns `None` if no lease is left.
-    pub(crate) fn unchanged_leases(
+    pub(super) fn unchanged_leases(
         &self,
         first_result: &FirstResult,
     ) -> Option<Vec<(DeliveryNumber, Lease)>> {
         let FirstResult::Receive { deadline, receipts } = first_result else { return None };
-        let is_unchanged = |lease: &Lease| {
-            lease.deadline == *deadline && !lease.is_in_transit && !self.is_dropped(lease.seq)
-        };
-        let find_lease = |receipt: &DeliveryNumber| {
-            Some((*receipt, self.leases.get(*receipt).filter(is_unchanged)?))
-        };
 
-        let leases: Vec<_> = receipts.iter().map_while(find_lease).collect();
+        let mut leases = Vec::new();
+        for receipt in receipts {
+            let Some(lease) = self.leases.get(*receipt) else { break };
+            if lease.deadline != *deadline || lease.is_in_transit || self.is_dropped(lease.seq) {
+                break;
+            }
+            leases.push((*receipt, lease));
+        }
+
         if leases.is_empty() { None } else { Some(leases) }
     }
 
@@ -150,7 +167,10 @@ impl Queue {
     fn lease_ms(&self, options: ReceiveOptions) -> Result<u64, Refusal> {
         let default_ms = self.definition.attributes.visibility_timeout_ms();
         let lease_ms = options.lease_ms.unwrap_or(default_ms);
-        Refusal::LeaseOutOfRange.unless(lease_ms <= MAX_LEASE_MS).map(|()| lease_ms)
+        if lease_ms > MAX_LEASE_MS {
+            return Err(Refusal::LeaseOutOfRange);
+        }
+        Ok(lease_ms)
     }
 
     /// Takes the next messages of a lane out of the ready set. Lanes take turns, so this is one
@@ -167,9 +187,13 @@ impl Queue {
         let state = self.lanes.get(lane).expect("the lane is ready");
         let limit = if is_only || state.name.has_group() { wanted } else { 1 };
         let count = state.ready(self.lanes.has_batches()).min(limit as u64);
+
         let next_delivery = self.counters.next_delivery.saturating_add(count);
         let last_receipt = DeliveryNumber::from_count(self.id, next_delivery.saturating_sub(1));
-        Refusal::NumbersExhausted.unless(last_receipt.is_some())?;
+        if last_receipt.is_none() {
+            return Err(Refusal::NumbersExhausted);
+        }
+
         self.lanes.deliver(lane, count, next_delivery);
         Ok(self.index.take_ready(self.visible_span(lane, 0), narrow(count)))
     }
@@ -218,9 +242,9 @@ impl Queue {
 
         let attempts = attempts.received_at(context.now);
         let totals = &mut self.counters.totals;
-        totals.received = totals.received.saturating_add(count);
+        totals.received.increase(count);
         if attempts.received > 1 {
-            totals.redelivered = totals.redelivered.saturating_add(count);
+            totals.redelivered.increase(count);
         }
 
         let leases =

@@ -1,5 +1,5 @@
-//! Applies the command with which a consumer *settles* a delivery: it acks the message, extends
-//! its lease, or releases it. The server also returns messages here that never reached a client.
+//! Applies the command with which a consumer *settles* a delivery: it acks the message, extends its lease,
+//! or nacks it (`Release` in the API). The server also returns messages here that never reached a client.
 //!
 //! A receipt is valid while the timestamp of the log entry is before the deadline of its lease,
 //! regardless of ticks. After the deadline, only `SettleAction::AckLate` and `Return` still have an effect,
@@ -24,6 +24,15 @@ use crate::parts::in_flight::{Lease, LeaseRun};
 use crate::parts::ready::message_index::IndexedRun;
 use crate::parts::waiting::parked::Parking;
 use crate::queue::state::Queue;
+
+/// Why a consumer ends a lease without an ack.
+#[derive(Clone, Copy, Debug)]
+enum NackReason {
+    /// It hands the message back, which does not count as a failed attempt.
+    Released,
+    /// It has failed to process the message.
+    Failed,
+}
 
 impl Queue {
     /// Retains or erases acked messages, which are neither ready nor leased any more.
@@ -51,7 +60,7 @@ impl Queue {
         let is_retained = !self.lanes.blocks_deferred_lane(lane)
             && self.retained.add(seq, self.lanes.floor(lane));
         if is_retained {
-            self.release_unique_key(self.index.id(seq), rows);
+            self.free_unique_key(self.index.id(seq), rows);
         } else {
             self.erase(seq, rows);
         }
@@ -75,27 +84,33 @@ impl Queue {
         }
     }
 
-    /// Each message gets a backoff of its own, so the run ends here.
-    fn release(
+    /// Ends leases without an ack. Each message gets a backoff of its own, so they are handled one by one.
+    fn nack(
         &mut self,
         context: &Context,
         mut leases: LeaseRun,
         delay_ms: u64,
-        failed: bool,
+        reason: NackReason,
         rows: &mut Rows,
     ) {
-        if failed {
-            leases.first.attempts = leases.first.attempts.fail();
-        }
-        let kind = if failed { EventKind::Failed } else { EventKind::Released };
+        let kind = match reason {
+            NackReason::Released => EventKind::Nacked,
+            NackReason::Failed => {
+                leases.first.attempts = leases.first.attempts.fail();
+                EventKind::Failed
+            }
+        };
 
         for (receipt, lease) in leases.iter() {
-            if failed {
-                self.record_push_failure(context.now);
-            }
-            // A consumer's own delay takes precedence.
-            let delay_ms =
-                if failed && delay_ms == 0 { self.backoff_ms(context, &lease) } else { delay_ms };
+            let delay_ms = match reason {
+                NackReason::Released => delay_ms,
+                NackReason::Failed => {
+                    self.record_push_failure(context.now);
+                    // A consumer's own delay takes precedence.
+                    if delay_ms > 0 { delay_ms } else { self.backoff_ms(context, &lease) }
+                }
+            };
+
             self.record_event(
                 NewEvent::new(context.now, self.index.id(lease.seq), kind, delay_ms),
                 rows,
@@ -106,7 +121,7 @@ impl Queue {
 
     /// How long the message of a failed delivery waits. One that has used up its attempts does not.
     /// Units: milliseconds.
-    pub(crate) fn backoff_ms(&self, context: &Context, lease: &Lease) -> u64 {
+    pub(super) fn backoff_ms(&self, context: &Context, lease: &Lease) -> u64 {
         if self.has_exhausted_attempts(&lease.attempts) {
             return 0;
         }
@@ -116,8 +131,11 @@ impl Queue {
             .wait_ms(lease.attempts.failed, context.seed ^ lease.seq)
     }
 
-    /// When a parked message is looked at again. One that has expired must not block its group. Its
-    /// row is not read here, but its retention began before its first receive.
+    /// When a parked message stops waiting: after `wait_ms`, or earlier if its retention ends, because
+    /// an expired message must not block its message group.
+    ///
+    /// The exact expiry is in the message's row, which is not loaded here. So the retention is counted
+    /// from the first receive, which gives a time that is never too early.
     fn end_of_wait(
         &self,
         attempts: &DeliveryAttempts,
@@ -128,7 +146,7 @@ impl Queue {
     }
 
     /// Ends a lease of zero duration, as a tick would.
-    pub(crate) fn expire_at_once(
+    pub(super) fn expire_at_once(
         &mut self,
         context: &Context,
         receipt: DeliveryNumber,
@@ -137,11 +155,13 @@ impl Queue {
         let Some(lease) = self.leases.get(receipt) else { return };
         let id = self.index.id(lease.seq);
         self.record_event(NewEvent::new(context.now, id, EventKind::LeaseEnded, receipt.0), rows);
+
         let lease = Lease { attempts: lease.attempts.fail(), ..lease };
         let wait_ms = self.backoff_ms(context, &lease);
         if wait_ms == 0 && !self.moves_after_lease(&lease.attempts) {
             return self.requeue(context, receipt, lease, 0, rows);
         }
+
         // A dead letter has to stay until the leader has read it for the reply to the receive.
         let until = self.end_of_wait(&lease.attempts, context.now, wait_ms);
         let until = until.max(context.now.plus(MIN_LAST_LEASE_MS));
@@ -163,6 +183,7 @@ impl Queue {
     ) {
         let now = context.now;
         self.end_lease(receipt);
+
         if self.moves_after_lease(&attempts) {
             self.park(seq, attempts, Parking::dead_letter(now), now, rows);
         } else if delay_ms > 0 {
@@ -186,11 +207,13 @@ impl Queue {
         for settlement in settlements {
             match settlement.action {
                 SettleAction::Extend(lease_ms) => {
-                    Refusal::LeaseOutOfRange.unless((1..=MAX_LEASE_MS).contains(&lease_ms))?;
+                    if !(1..=MAX_LEASE_MS).contains(&lease_ms) {
+                        return Err(Refusal::LeaseOutOfRange);
+                    }
                     extended_to = Some(context.now.plus(lease_ms));
                 }
-                SettleAction::Release { delay_ms, .. } => {
-                    Refusal::DelayOutOfRange.unless(delay_ms <= MAX_DELAY_MS)?;
+                SettleAction::Nack { delay_ms, .. } if delay_ms > MAX_DELAY_MS => {
+                    return Err(Refusal::DelayOutOfRange);
                 }
                 _ => {}
             }
@@ -234,8 +257,8 @@ impl Queue {
         }
     }
 
-    /// The run of leases to which the first settlements do the same, and its messages. Returns `None` if the first
-    /// receipt is not valid.
+    /// The run of leases to which the first settlements do the same, and its messages. Returns `None` if
+    /// the first receipt is not valid.
     fn first_valid_run(
         &self,
         settlements: &[Settlement],
@@ -279,8 +302,9 @@ impl Queue {
                 // Many workers fail a job in this way. But a worker that shuts down also hands back
                 // what it has prefetched, so the first time is no failure.
                 let is_failure = self.definition.attributes.backoff_in_effect().min_ms > 0
-                    && leases.first.attempts.was_released_before();
-                self.release(context, leases, 0, is_failure, rows);
+                    && leases.first.attempts.was_nacked_before();
+                let reason = if is_failure { NackReason::Failed } else { NackReason::Released };
+                self.nack(context, leases, 0, reason, rows);
             }
             SettleAction::SetLease(lease_ms) | SettleAction::Extend(lease_ms) => {
                 leases.first = leases.first.with_deadline(context.now.plus(lease_ms));
@@ -291,12 +315,13 @@ impl Queue {
 
                 self.set_deadlines(context, leases, messages, rows);
             }
-            SettleAction::Release { delay_ms, failed } => {
-                self.release(context, leases, delay_ms, failed, rows);
+            SettleAction::Nack { delay_ms, failed } => {
+                let reason = if failed { NackReason::Failed } else { NackReason::Released };
+                self.nack(context, leases, delay_ms, reason, rows);
             }
             SettleAction::Reject => {
                 leases.first.attempts.is_rejected = self.kind != QueueKind::Named;
-                self.release(context, leases, 0, true, rows);
+                self.nack(context, leases, 0, NackReason::Failed, rows);
             }
             SettleAction::Return => {
                 self.refund_deliveries(leases);
@@ -306,7 +331,7 @@ impl Queue {
                 // while it was visible.
                 let attempts = leases.first.attempts.undo_receive();
                 for (seq, id) in messages.positions().zip(messages.ids()) {
-                    self.record_event(NewEvent::new(context.now, id, EventKind::Released, 0), rows);
+                    self.record_event(NewEvent::new(context.now, id, EventKind::Nacked, 0), rows);
                     self.make_visible(seq, attempts, None, context.now, rows);
                 }
             }
@@ -354,11 +379,11 @@ impl Queue {
         Ok(())
     }
 
-    /// Takes back an attempt whose lease has expired, as one of zero duration always has. Otherwise a message that
-    /// fits into no reply would become a dead letter, although nobody has seen it.
+    /// Takes back an attempt whose lease has expired, as one of zero duration always has. Otherwise a
+    /// message that fits into no reply would become a dead letter, although nobody has seen it.
     fn return_expired(&mut self, context: &Context, seq: u64, rows: &mut Rows) {
         let id = self.index.id(seq);
-        self.record_event(NewEvent::new(context.now, id, EventKind::Released, 0), rows);
+        self.record_event(NewEvent::new(context.now, id, EventKind::Nacked, 0), rows);
 
         let attempts = self.attempts.get(seq).undo_expired_receive();
         if self.is_visible(seq) {

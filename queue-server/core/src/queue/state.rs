@@ -2,7 +2,7 @@
 //! visible again, or removed.
 //!
 //! ```text
-//!   send ──> delayed ──tick──> visible <──released──── leased ──ack──> removed, or retained
+//!   send ──> delayed ──tick──> visible <───nacked───── leased ──ack──> removed, or retained
 //!     │                          │ ├──receive──────────^ └──failed──> parked ──tick──> visible, or
 //!     ├────────────────────────> │ │                                            dead-letter queue
 //!     └──> half ──commit─────────^ ├──forward, redrive──> another queue
@@ -13,12 +13,14 @@
 //! ready and was not *dropped* by a purge or the retention. To *erase* a message is to delete its
 //! row and body.
 
+use std::ops::Range;
 use std::slice;
 
-use tercet_machine::{Count as _, Layout, Rows, TimestampMs};
+use tercet_machine::{Count as _, Layout as _, Rows, TimestampMs};
 
 use crate::collections::run_map::MessageRun;
 use crate::model::attempts::DeliveryAttempts;
+use crate::model::attributes::Attributes;
 use crate::model::departure::Departure;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
@@ -37,7 +39,9 @@ use crate::parts::ready::message_index::{IndexedRun, MessageIndex};
 use crate::parts::retained::RetainedMessages;
 use crate::parts::schedules::Schedules;
 use crate::parts::throttle::{Throttle, ThrottleSummary};
-use crate::parts::unique_keys::{HolderPlace, UniqueKeys};
+use crate::parts::unique_keys::{OwnerPlace, UniqueKeys};
+use crate::parts::waiting::delays::Delays;
+use crate::parts::waiting::parked::ParkedMessages;
 use crate::parts::waiting::{Waiting, WaitingSummary};
 use crate::queue::duplicates::DedupCopyTarget;
 use crate::queue::rows::{CountersRow, QueueCounters, QueueDefinition};
@@ -47,7 +51,7 @@ use crate::storage::packed_messages::{MessagePack, OpenPack};
 /// Amounts of the things for which the queues of a shard share a limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
-    /// Messages that consumers hold.
+    /// Messages that are leased to consumers.
     pub(crate) in_flight: u64,
     pub(crate) half_messages: u64,
     /// Lanes, unique keys and the windows of rates.
@@ -57,46 +61,59 @@ pub(crate) struct Usage {
 impl Usage {
     /// Updates a sum after one of its terms has changed.
     pub(crate) fn replace(&mut self, before: Self, after: Self) {
-        for (sum, before, after) in [
-            (&mut self.in_flight, before.in_flight, after.in_flight),
-            (&mut self.half_messages, before.half_messages, after.half_messages),
-            (&mut self.lanes, before.lanes, after.lanes),
-        ] {
-            *sum = sum.saturating_add(after);
-            sum.decrease(before);
-        }
+        self.in_flight = self.in_flight.plus(after.in_flight).minus(before.in_flight);
+        self.half_messages =
+            self.half_messages.plus(after.half_messages).minus(before.half_messages);
+        self.lanes = self.lanes.plus(after.lanes).minus(before.lanes);
     }
 }
 
 /// A queue, live or deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Queue {
-    pub(crate) id: QueueId,
-    pub(crate) definition: QueueDefinition,
-    pub(crate) kind: QueueKind,
+    pub(super) id: QueueId,
+    pub(super) definition: QueueDefinition,
+    pub(super) kind: QueueKind,
     /// A copy of the end of its subscription.
-    pub(crate) end: Option<SubscriptionEnd>,
-    pub(crate) counters: QueueCounters,
-    pub(crate) lanes: Lanes,
-    pub(crate) index: MessageIndex,
-    pub(crate) open_pack: OpenPack,
-    pub(crate) leases: Leases,
-    pub(crate) attempts: Attempts,
-    pub(crate) waiting: Waiting,
-    pub(crate) half_messages: HalfMessages,
-    pub(crate) retained: RetainedMessages,
-    pub(crate) events: EventLog,
-    pub(crate) throttle: Throttle,
-    pub(crate) unique_keys: UniqueKeys,
-    pub(crate) schedules: Schedules,
-    pub(crate) dedup: Dedup,
+    pub(super) end: Option<SubscriptionEnd>,
+    pub(super) counters: QueueCounters,
+    pub(super) lanes: Lanes,
+    pub(super) index: MessageIndex,
+    pub(super) open_pack: OpenPack,
+    pub(super) leases: Leases,
+    pub(super) attempts: Attempts,
+    pub(super) waiting: Waiting,
+    pub(super) half_messages: HalfMessages,
+    pub(super) retained: RetainedMessages,
+    pub(super) events: EventLog,
+    pub(super) throttle: Throttle,
+    pub(super) unique_keys: UniqueKeys,
+    pub(super) schedules: Schedules,
+    pub(super) dedup: Dedup,
     /// Whether a migration has handed the queue over to another shard. The remaining
     /// messages may still be on their way there.
-    pub(crate) is_cut_over: bool,
+    pub(super) is_cut_over: bool,
     /// Set while a migration sends the deduplication ids.
-    pub(crate) dedup_copy_target: Option<DedupCopyTarget>,
-    /// The due time under which the queue is listed in [`crate::QueueMachine::due_queues`].
-    pub(crate) indexed_due: Option<TimestampMs>,
+    pub(super) dedup_copy_target: Option<DedupCopyTarget>,
+    /// The due time under which the queue is listed in the shard's index of due queues.
+    pub(super) indexed_due: Option<TimestampMs>,
+}
+
+/// A read-only view of the parts of a queue, for queries and for the leader's search for due work.
+#[derive(Clone, Copy)]
+pub(crate) struct QueueParts<'a> {
+    pub(crate) lanes: &'a Lanes,
+    pub(crate) index: &'a MessageIndex,
+    pub(crate) leases: &'a Leases,
+    pub(crate) attempts: &'a Attempts,
+    pub(crate) parked: &'a ParkedMessages,
+    pub(crate) delays: &'a Delays,
+    pub(crate) half_messages: &'a HalfMessages,
+    pub(crate) retained: &'a RetainedMessages,
+    pub(crate) events: &'a EventLog,
+    pub(crate) throttle: &'a Throttle,
+    pub(crate) schedules: &'a Schedules,
+    pub(crate) dedup: &'a Dedup,
 }
 
 impl Queue {
@@ -127,6 +144,69 @@ impl Queue {
         }
     }
 
+    pub(crate) const fn id(&self) -> QueueId {
+        self.id
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.definition.name
+    }
+
+    pub(crate) const fn attributes(&self) -> &Attributes {
+        &self.definition.attributes
+    }
+
+    pub(crate) const fn definition(&self) -> &QueueDefinition {
+        &self.definition
+    }
+
+    pub(crate) const fn kind(&self) -> QueueKind {
+        self.kind
+    }
+
+    /// Whether the queue is neither deleted nor migrated to another shard.
+    pub(crate) const fn is_live(&self) -> bool {
+        !self.definition.is_deleted && !self.is_cut_over
+    }
+
+    pub(crate) const fn parts(&self) -> QueueParts<'_> {
+        QueueParts {
+            lanes: &self.lanes,
+            index: &self.index,
+            leases: &self.leases,
+            attempts: &self.attempts,
+            parked: &self.waiting.parked,
+            delays: &self.waiting.delays,
+            half_messages: &self.half_messages,
+            retained: &self.retained,
+            events: &self.events,
+            throttle: &self.throttle,
+            schedules: &self.schedules,
+            dedup: &self.dedup,
+        }
+    }
+
+    /// Runs one operation, and then updates the state that is derived from its result. Messages from before
+    /// `suspended_before` do not expire.
+    pub(crate) fn apply<R>(
+        &mut self,
+        suspended_before: TimestampMs,
+        operation: impl FnOnce(&mut Self) -> R,
+    ) -> R {
+        self.counters.suspended_before = suspended_before;
+        let result = operation(self);
+
+        if self.count() == 0 {
+            self.counters.has_expired_arrivals = false;
+            self.counters.set_back_to = None;
+        }
+        if self.counters.dead_letter_blocked.is_some() && !self.may_have_dead_letters() {
+            self.unblock_dead_letters();
+        }
+        self.update_group_batches();
+        result
+    }
+
     /// The topic of a subscription's queue, which may have been deleted. Of any other queue, its name.
     pub(crate) fn topic_name(&self) -> &str {
         self.definition.name.split('/').next().unwrap_or_default()
@@ -134,14 +214,14 @@ impl Queue {
 
     /// Messages in the queue: visible, leased, waiting and half.
     pub(crate) fn count(&self) -> u64 {
-        let waiting_and_half = self.waiting.len().saturating_add(self.half_messages.len());
-        self.lanes.visible().saturating_add(self.leases.len()).saturating_add(waiting_and_half)
+        let waiting_and_half = self.waiting.len().plus(self.half_messages.len());
+        self.lanes.visible().plus(self.leases.len()).plus(waiting_and_half)
     }
 
     /// What the queue uses of the limits of its shard.
     pub(crate) fn usage(&self) -> Usage {
         Usage {
-            in_flight: self.leases.held_by_consumers(),
+            in_flight: self.leases.leased_to_consumers(),
             half_messages: self.half_messages.len(),
             lanes: self.used_lanes(),
         }
@@ -149,15 +229,13 @@ impl Queue {
 
     /// What counts towards the limit on lanes. A delivery never fails for want of a lane, so the
     /// windows of rates may exceed the limit; then no new tenant can send.
-    pub(crate) const fn used_lanes(&self) -> u64 {
-        let lanes_and_keys = self.lanes.count().saturating_add(self.unique_keys.len());
-        lanes_and_keys.saturating_add(self.throttle.windows())
+    fn used_lanes(&self) -> u64 {
+        self.lanes.count().plus(self.unique_keys.len()).plus(self.throttle.windows())
     }
 
     /// Messages that were dropped and have not been erased yet.
-    pub(crate) fn stale(&self) -> u64 {
-        let stale = self.lanes.stale().saturating_add(self.retained.stale());
-        stale.saturating_add(self.waiting.delays.stale())
+    pub(super) fn stale(&self) -> u64 {
+        self.lanes.stale().plus(self.retained.stale()).plus(self.waiting.delays.stale())
     }
 
     /// Whether nothing is left of the queue but its definition and counters.
@@ -174,18 +252,27 @@ impl Queue {
         self.lanes.get(lane).map_or(0, |lane| lane.watermarks.next)
     }
 
+    /// The id of the message at `seq`, which must exist.
+    pub(crate) fn id_at(&self, seq: u64) -> MessageId {
+        self.index.id(seq)
+    }
+
+    /// The delivery attempts of the visible or parked message at `seq`.
+    pub(crate) fn attempts_of(&self, seq: u64) -> DeliveryAttempts {
+        self.attempts.get(seq)
+    }
+
     /// Takes the visible message at `seq` out of the ready set, and forgets its attempts.
-    pub(crate) fn withdraw(&mut self, seq: u64, rows: &mut Rows) {
-        let seqs = self.index.take_ready((seq, seq.saturating_add(1)), 1);
+    pub(super) fn withdraw(&mut self, seq: u64, rows: &mut Rows) {
+        let seqs = self.index.take_ready(seq..seq.saturating_add(1), 1);
         assert!(seqs == [seq], "only a visible message is withdrawn");
         self.lanes.withdraw(seq);
         self.take_attempts(seq, rows);
     }
 
-    /// The positions of `lane` from `seq` on that were not dropped, as a start and an exclusive
-    /// end.
-    pub(crate) fn visible_span(&self, lane: u32, seq: u64) -> (u64, u64) {
-        (seq.max(self.lanes.floor(lane)), lane_end(lane))
+    /// The positions of `lane` from `seq` on that were not dropped.
+    pub(crate) fn visible_span(&self, lane: u32, seq: u64) -> Range<u64> {
+        seq.max(self.lanes.floor(lane))..lane_end(lane)
     }
 
     /// The first visible message of a lane from `seq` on.
@@ -194,15 +281,10 @@ impl Queue {
     }
 
     /// Up to `count` visible messages of `lanes` from `seq` on, lane by lane.
-    pub(crate) fn list_visible(
-        &self,
-        lanes: impl Iterator<Item = u32>,
-        seq: u64,
-        count: usize,
-    ) -> Vec<u64> {
+    fn list_visible(&self, lanes: impl Iterator<Item = u32>, seq: u64, count: usize) -> Vec<u64> {
         let mut seqs = Vec::new();
         for lane in lanes {
-            let remaining = count.saturating_sub(seqs.len());
+            let remaining = count.minus(seqs.len());
             if remaining == 0 {
                 break;
             }
@@ -218,15 +300,16 @@ impl Queue {
 
     /// Number of visible messages within `from..to`.
     pub(crate) fn count_visible(&self, from: u64, to: u64) -> u64 {
-        let count_in_lane = |lane: u32| {
-            let (start, end) = self.visible_span(lane, from);
-            if start < end.min(to) { self.index.count_ready((start, end.min(to))) } else { 0 }
-        };
         let lanes = self.lanes.visible_from(lane_of(from));
-        lanes
-            .take_while(|lane| lane_start(*lane) < to)
-            .map(count_in_lane)
-            .fold(0, u64::saturating_add)
+        let mut count: u64 = 0;
+        for lane in lanes.take_while(|lane| lane_start(*lane) < to) {
+            let Range { start, end } = self.visible_span(lane, from);
+            let end = end.min(to);
+            if start < end {
+                count.increase(self.index.count_ready(start..end));
+            }
+        }
+        count
     }
 
     pub(crate) fn is_message_group(&self, lane: u32) -> bool {
@@ -243,13 +326,12 @@ impl Queue {
     }
 
     /// Whether the message at `seq` was purged.
-    pub(crate) fn is_purged(&self, seq: u64) -> bool {
+    pub(super) fn is_purged(&self, seq: u64) -> bool {
         seq < self.lanes.purged_below(lane_of(seq))
     }
 
-    /// Whether the queue may create `count` more lanes. `free_lanes` is how many the whole state
-    /// machine may still create. A queue leaves as many free as it has, so that it cannot keep the
-    /// other queues from creating any.
+    /// Whether the queue may create `count` more lanes. `free_lanes` is how many the whole shard may still
+    /// create. A queue must leave as many lanes free as it uses, so that it cannot starve the other queues.
     pub(crate) fn has_lane_capacity(&self, count: usize, free_lanes: u64) -> bool {
         let count = u64::try_from(count).unwrap_or(u64::MAX);
         self.used_lanes().saturating_add(count) <= free_lanes.saturating_sub(count)
@@ -258,14 +340,16 @@ impl Queue {
     /// Whether there is a lane for a message from another queue, or one can be created.
     pub(crate) fn has_lane_for(&self, row: &MessageRow, free_lanes: u64) -> bool {
         let name = self.lanes.lane_for_new(self.lanes.name_of(row));
-        let needs = [!self.lanes.exists(&name), !row.unique_key.is_empty()];
-        let count = needs.into_iter().filter(|is_needed| *is_needed).count();
+        let new_lanes = usize::from(!self.lanes.exists(&name));
+        let new_keys = usize::from(!row.unique_key.is_empty());
+        let count = new_lanes.plus(new_keys);
+
         self.lanes.has_position_for_transfer(&name)
             && (count == 0 || self.has_lane_capacity(count, free_lanes))
     }
 
     /// The lane of a new message, created if it does not exist.
-    pub(crate) fn get_or_create_lane_for(&mut self, row: &MessageRow) -> u32 {
+    pub(super) fn get_or_create_lane_for(&mut self, row: &MessageRow) -> u32 {
         if row.is_in_default_lane() {
             return DEFAULT_LANE;
         }
@@ -287,7 +371,7 @@ impl Queue {
     }
 
     /// As [`Self::append`], but ahead of a deferred lane that is paused.
-    pub(crate) fn append_migrated(&mut self, row: &MessageRow, rows: &mut Rows) -> u64 {
+    pub(super) fn append_migrated(&mut self, row: &MessageRow, rows: &mut Rows) -> u64 {
         let lane = self.get_or_create_lane(&self.lanes.lane_for_migrated(self.lanes.name_of(row)));
         let is_packed = false;
         self.append_run(lane, slice::from_ref(row), is_packed, rows)
@@ -318,7 +402,7 @@ impl Queue {
             } else {
                 self.counters.has_expired_arrivals |= row.has_expired_before();
                 rows.encode_new(&keys::message(self.id, seq), row);
-                self.claim_unique_key(row, HolderPlace::Position(seq), rows);
+                self.claim_unique_key(row, OwnerPlace::Position(seq), rows);
             }
         }
         first_seq
@@ -330,35 +414,37 @@ impl Queue {
         if !self.index.is_packed(seq) {
             return message::read(&keys::message(self.id, seq), rows);
         }
+
         let number = pack_of(seq);
         if let Some(open) = self.open_pack.get(number) {
             return open.message(seq);
         }
+
         let pack = rows.get(&keys::pack(self.id, number)).map(MessagePack::from_bytes)?;
         assert!(pack.is_ok(), "a pack can be decoded");
         pack.ok()?.message(seq)
     }
 
     /// As [`Self::put_leases`], for one.
-    pub(crate) fn put_lease(&mut self, delivery: DeliveryNumber, lease: Lease) {
+    pub(super) fn put_lease(&mut self, delivery: DeliveryNumber, lease: Lease) {
         self.put_leases(LeaseRun::single(delivery, lease));
     }
 
     /// Adds leases, or replaces those of the same deliveries.
     pub(super) fn put_leases(&mut self, run: LeaseRun) {
-        let was_held = self.leases.put(run).is_some_and(|before| !before.is_in_transit);
-        if was_held == run.first.is_in_transit {
-            self.count_in_flight(run, !was_held);
+        let was_in_flight = self.leases.put(run).is_some_and(|before| !before.is_in_transit);
+        if was_in_flight == run.first.is_in_transit {
+            self.count_in_flight(run, !was_in_flight);
         }
     }
 
     /// As [`Self::start_leases`], for one.
-    pub(crate) fn start_lease(&mut self, delivery: DeliveryNumber, lease: Lease) {
+    pub(super) fn start_lease(&mut self, delivery: DeliveryNumber, lease: Lease) {
         self.start_leases(LeaseRun::single(delivery, lease));
     }
 
     /// Adds the leases of messages that are not ready any more.
-    pub(crate) fn start_leases(&mut self, run: LeaseRun) {
+    pub(super) fn start_leases(&mut self, run: LeaseRun) {
         self.put_leases(run);
         self.track_redeliveries(run, true);
         if self.is_in_batch_lane(run.first.seq) {
@@ -367,7 +453,7 @@ impl Queue {
     }
 
     /// As [`Self::end_leases`], for one that may have ended already.
-    pub(crate) fn end_lease(&mut self, delivery: DeliveryNumber) {
+    pub(super) fn end_lease(&mut self, delivery: DeliveryNumber) {
         if let Some(lease) = self.leases.get(delivery) {
             self.end_leases(LeaseRun::single(delivery, lease));
         }
@@ -394,7 +480,7 @@ impl Queue {
     /// Makes a message visible again after its lease or its wait has ended, or drops it if it was purged or has
     /// expired meanwhile. `enqueued` is `None` if its row was not read. Returns whether it is
     /// visible.
-    pub(crate) fn make_visible(
+    pub(super) fn make_visible(
         &mut self,
         seq: u64,
         attempts: DeliveryAttempts,
@@ -406,6 +492,7 @@ impl Queue {
             self.drop_message(seq, now, rows);
             return false;
         }
+
         self.lanes.make_visible(seq, 1, enqueued);
         self.put_attempts(seq, attempts, rows);
         self.index.make_ready(seq, seq.saturating_add(1));
@@ -414,12 +501,12 @@ impl Queue {
     }
 
     /// Stores the attempts of a message that becomes ready or parked.
-    pub(crate) fn put_attempts(&mut self, seq: u64, attempts: DeliveryAttempts, rows: &mut Rows) {
+    pub(super) fn put_attempts(&mut self, seq: u64, attempts: DeliveryAttempts, rows: &mut Rows) {
         self.attempts.put(seq, self.index.id(seq), attempts, rows);
     }
 
     /// Removes the attempts of a message that is neither ready nor parked any more.
-    pub(crate) fn take_attempts(&mut self, seq: u64, rows: &mut Rows) -> DeliveryAttempts {
+    pub(super) fn take_attempts(&mut self, seq: u64, rows: &mut Rows) -> DeliveryAttempts {
         if self.attempts.len() == 0 {
             return DeliveryAttempts::default();
         }
@@ -427,13 +514,13 @@ impl Queue {
     }
 
     /// Erases a message that was purged or has expired, and counts it.
-    pub(crate) fn drop_message(&mut self, seq: u64, now: TimestampMs, rows: &mut Rows) {
+    pub(super) fn drop_message(&mut self, seq: u64, now: TimestampMs, rows: &mut Rows) {
         self.count_dropped(seq, now, rows);
         self.erase(seq, rows);
     }
 
     /// Counts a message as purged or as expired.
-    pub(crate) fn count_dropped(&mut self, seq: u64, now: TimestampMs, rows: &mut Rows) {
+    pub(super) fn count_dropped(&mut self, seq: u64, now: TimestampMs, rows: &mut Rows) {
         let is_purged = self.is_purged(seq);
         let kind = if is_purged { EventKind::Purged } else { EventKind::Expired };
         self.record_event(NewEvent::new(now, self.index.id(seq), kind, 0), rows);
@@ -443,7 +530,7 @@ impl Queue {
     }
 
     /// Removes a message that is neither ready, leased nor parked, with its body.
-    pub(crate) fn erase(&mut self, seq: u64, rows: &mut Rows) {
+    pub(super) fn erase(&mut self, seq: u64, rows: &mut Rows) {
         self.take_attempts(seq, rows);
         self.erase_run(self.index.run_at(seq, 1), rows);
     }
@@ -451,13 +538,16 @@ impl Queue {
     /// As [`Self::erase`], for messages that have no stored attempts.
     pub(super) fn erase_run(&mut self, run: IndexedRun, rows: &mut Rows) {
         self.remove_run(run, rows);
-        run.ids().for_each(|id| rows.drop_body(id.body()));
+        for id in run.ids() {
+            rows.drop_body(id.body());
+        }
     }
 
     /// Ends a lease and removes its message.
-    pub(crate) fn erase_leased(&mut self, delivery: DeliveryNumber, rows: &mut Rows) {
+    pub(super) fn erase_leased(&mut self, delivery: DeliveryNumber, rows: &mut Rows) {
         let Some(lease) = self.leases.get(delivery) else { return };
         self.end_lease(delivery);
+
         // The body of a message in transit was dropped when it left, and must not be dropped again:
         // the message may have arrived in another queue of this shard since, with the same id.
         if lease.is_in_transit {
@@ -468,7 +558,7 @@ impl Queue {
     }
 
     /// As [`Self::erase`], but the body stays.
-    pub(crate) fn remove_without_body(&mut self, seq: u64, rows: &mut Rows) {
+    pub(super) fn remove_without_body(&mut self, seq: u64, rows: &mut Rows) {
         self.take_attempts(seq, rows);
         self.remove_run(self.index.run_at(seq, 1), rows);
     }
@@ -478,7 +568,7 @@ impl Queue {
             // A packed message has neither a row of its own nor a unique key.
             if !is_packed {
                 rows.remove(&keys::message(self.id, seq));
-                self.unique_keys.release(self.id, id, rows);
+                self.unique_keys.free(self.id, id, rows);
             }
         }
 
@@ -489,27 +579,17 @@ impl Queue {
     }
 
     /// Deletes the body and the unique key of a message that has no position.
-    pub(crate) fn discard(&mut self, id: MessageId, rows: &mut Rows) {
-        self.release_unique_key(id, rows);
+    pub(super) fn discard(&mut self, id: MessageId, rows: &mut Rows) {
+        self.free_unique_key(id, rows);
         rows.drop_body(id.body());
     }
 
     /// Records an event if the queue is traced. A deleted queue records none, since it could not be
     /// removed until the event expires.
-    pub(crate) fn record_event(&mut self, event: NewEvent, rows: &mut Rows) {
+    pub(super) fn record_event(&mut self, event: NewEvent, rows: &mut Rows) {
         if self.definition.attributes.trace && !self.definition.is_deleted {
             self.events.append(self.id, event, rows);
         }
-    }
-
-    /// Takes over the row of counters. Invariant: no other row of the queue is loaded yet.
-    pub(crate) fn load_counters(&mut self, row: CountersRow) {
-        self.counters = row.counters;
-        self.lanes.load_summary(row.lanes);
-        self.waiting = Waiting::new(self.id, row.waiting);
-        self.throttle = Throttle::new(self.id, row.throttle);
-        self.dedup = Dedup::new(self.id, row.dedup);
-        self.retained = RetainedMessages::new(row.retained_generation);
     }
 
     /// Writes the changes that are only in memory.
@@ -523,6 +603,7 @@ impl Queue {
             retained_generation: self.retained.generation(),
         };
         rows.put(keys::counters(self.id), row.to_bytes());
+
         self.lanes.write(self.id, rows);
         self.index.write(self.id, rows);
         self.open_pack.write(self.id, self.next_position(DEFAULT_LANE), rows);
@@ -530,5 +611,19 @@ impl Queue {
         self.waiting.write(rows);
         self.retained.write(self.id, rows);
         self.throttle.write(rows);
+    }
+
+    /// Deletes the last rows of a deleted queue. Invariant: it [is erased](Self::is_erased).
+    pub(crate) fn delete_rows(&mut self, rows: &mut Rows) {
+        // This write deletes the rows of the queue's indexes, which are empty now.
+        self.write(rows);
+        rows.delete(keys::counters(self.id));
+        rows.delete(keys::event_log(self.id));
+        rows.delete(keys::definition(self.id));
+    }
+
+    /// Compresses the lanes in memory. This has no effect on any reply or row.
+    pub(crate) fn pack_lanes(&mut self) {
+        self.lanes.pack();
     }
 }

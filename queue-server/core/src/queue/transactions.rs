@@ -1,13 +1,13 @@
 //! Transactional messages. A producer sends a *half message*, which stays invisible until the
 //! producer commits it or rolls it back. While it is undecided, the queue issues *checks*: requests
-//! to the producer to decide. `half_messages` holds the state in memory.
+//! to the producer to decide. `half_messages` keeps the state in memory.
 //!
 //! A half message has no position in the queue until it is committed.
 //!
 //! Invariant: time never decides a half message. Its transaction may have committed, so it outlasts
 //! all checks and the retention.
 
-use tercet_machine::{Context, Layout, Rows, TimestampMs};
+use tercet_machine::{Context, Count as _, Layout as _, Rows, TimestampMs};
 
 use crate::limits::MAX_CHECK_INTERVAL_MS;
 use crate::model::attributes::TransactionPolicy;
@@ -33,7 +33,7 @@ impl Queue {
     /// Stores a new half message. Its own `first_check_s` takes precedence over that of the queue.
     ///
     /// Invariant: the queue has a transaction policy.
-    pub(crate) fn add_half_message(
+    pub(super) fn add_half_message(
         &mut self,
         row: &MessageRow,
         first_check_s: Option<u32>,
@@ -49,24 +49,24 @@ impl Queue {
         let half = HalfMessage { sent: row.sent, deadline, checks: 0, first_check: deadline, lane };
         self.put_half(row.id, half, rows);
 
-        self.counters.totals.half_sent = self.counters.totals.half_sent.saturating_add(1);
+        self.counters.totals.half_sent.increase(1);
         self.record_event(NewEvent::new(row.sent, row.id, EventKind::HalfSent, deadline.0), rows);
     }
 
-    pub(crate) fn put_half(&mut self, id: MessageId, half: HalfMessage, rows: &mut Rows) {
+    pub(super) fn put_half(&mut self, id: MessageId, half: HalfMessage, rows: &mut Rows) {
         rows.put(keys::transaction_check(self.id, id), half.to_bytes());
         self.half_messages.put(id, half);
     }
 
-    pub(crate) fn remove_half(&mut self, id: MessageId, rows: &mut Rows) {
+    pub(super) fn remove_half(&mut self, id: MessageId, rows: &mut Rows) {
         rows.delete(keys::half(self.id, id));
         rows.delete(keys::transaction_check(self.id, id));
         if let Some(half) = self.half_messages.remove(id) {
-            self.lanes.release_reservation(half.lane);
+            self.lanes.cancel_reservation(half.lane);
         }
     }
 
-    pub(crate) fn remember_outcome(&mut self, outcome: TransactionOutcome, rows: &mut Rows) {
+    pub(super) fn remember_outcome(&mut self, outcome: TransactionOutcome, rows: &mut Rows) {
         let (number, evicted) = self.half_messages.add_outcome(outcome);
         rows.put(keys::transaction_outcome(self.id, number), outcome.to_bytes());
         if let Some(number) = evicted {
@@ -82,10 +82,12 @@ impl Queue {
         is_commit: bool,
         rows: &mut Rows,
     ) -> Reply {
-        let mut confirm = |id: &MessageId| {
-            self.confirm_one(context, TransactionOutcome { id: *id, is_commit }, rows).err()
-        };
-        Reply::Settled { results: ids.iter().map(&mut confirm).collect() }
+        let mut results = Vec::with_capacity(ids.len());
+        for &id in ids {
+            results
+                .push(self.confirm_one(context, TransactionOutcome { id, is_commit }, rows).err());
+        }
+        Reply::Settled { results }
     }
 
     fn confirm_one(
@@ -98,12 +100,13 @@ impl Queue {
         if let Some(was_committed) = self.half_messages.outcome(id) {
             return self.repeat_decision(was_committed, is_commit);
         }
+
         let row = message::read(&keys::half(self.id, id), rows).ok_or(Refusal::DecisionUnknown)?;
 
         if is_commit {
-            let totals = &mut self.counters.totals;
-            totals.half_committed = totals.half_committed.saturating_add(1);
-            // Append first: `remove_half` releases the message's reservation of its lane, which
+            self.counters.totals.half_committed.increase(1);
+
+            // Append first: `remove_half` frees the message's reservation of its lane, which
             // would remove the lane if it is empty.
             let seq = self.append(&MessageRow { enqueued: context.now, ..row }, rows);
             self.record_event(NewEvent::new(context.now, id, EventKind::Committed, seq), rows);
@@ -119,17 +122,12 @@ impl Queue {
     }
 
     /// A decision can be repeated, but not changed. Refuses: `AlreadyCommitted`, `AlreadyRolledBack`.
-    const fn repeat_decision(
-        &mut self,
-        was_committed: bool,
-        is_commit: bool,
-    ) -> Result<(), Refusal> {
+    fn repeat_decision(&mut self, was_committed: bool, is_commit: bool) -> Result<(), Refusal> {
         if was_committed == is_commit {
             return Ok(());
         }
 
-        let totals = &mut self.counters.totals;
-        totals.conflicting_decisions = totals.conflicting_decisions.saturating_add(1);
+        self.counters.totals.conflicting_decisions.increase(1);
         Err(if was_committed { Refusal::AlreadyCommitted } else { Refusal::AlreadyRolledBack })
     }
 
@@ -142,6 +140,7 @@ impl Queue {
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         let policy = self.definition.attributes.transaction.ok_or(Refusal::NotTransactional)?;
+
         let due: Vec<MessageId> = self.half_messages.due_checks(now).take(count).collect();
         let mut checks = Vec::with_capacity(due.len());
         for id in due {
@@ -158,22 +157,23 @@ impl Queue {
                 next: deadline,
             });
         }
+
         Ok(if checks.is_empty() { Reply::Empty } else { Reply::TransactionChecks { checks } })
     }
 
     /// Drops all half messages. Returns their number.
-    pub(crate) fn drop_half_messages(&mut self, rows: &mut Rows) -> u64 {
+    pub(super) fn drop_half_messages(&mut self, rows: &mut Rows) -> u64 {
         let ids: Vec<MessageId> =
             self.half_messages.iter_from(MessageId(0)).map(|(id, _)| id).collect();
         for id in &ids {
             self.remove_half(*id, rows);
             self.discard(*id, rows);
         }
-        u64::try_from(ids.len()).unwrap_or(u64::MAX)
+        ids.len() as u64
     }
 
     /// Forgets the outcomes of half messages when the queue is deleted.
-    pub(crate) fn forget_outcomes(&mut self, rows: &mut Rows) {
+    pub(super) fn forget_outcomes(&mut self, rows: &mut Rows) {
         for number in self.half_messages.clear_outcomes() {
             rows.delete(keys::transaction_outcome(self.id, number));
         }

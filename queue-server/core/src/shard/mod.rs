@@ -1,15 +1,17 @@
-//! The queues of a shard together: their names and ids, the limits that they share, and the commands
-//! and queries that manage them.
+//! The queues of a shard together: their names and ids, and the limits that they share.
+//!
+//! [`state::Queues`] owns every queue. The layers above can read one, but change it only through
+//! [`state::Queues::change`], which keeps the shard's sums and indexes correct. This module knows nothing of
+//! topics, migrations or redrives.
 
-pub(crate) mod admin;
-pub(crate) mod blocked;
-pub(crate) mod busy_queues;
+mod admin;
+pub(crate) mod body_reader;
+mod busy_queues;
 mod flows;
-pub(crate) mod id_pool;
-pub(crate) mod migrations;
-mod name_release;
-pub(crate) mod read;
-pub(crate) mod resume;
-pub(crate) mod schedules;
+mod id_pool;
+mod names;
+pub(crate) mod outbox;
+mod resume;
+mod schedules;
 pub(crate) mod state;
-pub(crate) mod usage;
+mod time_jumps;

@@ -1,53 +1,70 @@
-//! The state machine that holds the queues of one shard, and how queues are found in
-//! it. The commands are in other files, see `apply`.
+//! The queues of one shard in memory: how they are found, changed, saved and loaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tercet_machine::{Layout as _, LoadError, RowSource, ShardId, Tagged, TimestampMs};
+use tercet_machine::{
+    Context, Layout as _, LoadError, RowSource, Rows, ShardId, Tagged, TimestampMs, read_name,
+    scan_kind,
+};
 
+use crate::commands::command::NewMessage;
 use crate::limits::{MAX_HALF_MESSAGES, MAX_IN_FLIGHT, MAX_LANES};
-use crate::model::ids::{QueueId, TopicId};
-use crate::model::redrive::RedriveJob;
+use crate::model::ids::QueueId;
+use crate::model::queue_kind::QueueKind;
 use crate::model::refusal::Refusal;
-use crate::model::subscription::Subscription;
-use crate::model::topic::Topic;
+use crate::model::reply::Reply;
+use crate::parts::dedup::DedupKey;
+use crate::queue::due_times::DueIndex;
+use crate::queue::duplicates::DedupCopyTarget;
+use crate::queue::load::{QueueRole, load_queues};
+use crate::queue::migration::MigrationSource;
 use crate::queue::state::{Queue, Usage};
 use crate::shard::busy_queues::BusyQueues;
-use crate::shard::migrations::{IncomingMigration, OutgoingMigration};
 use crate::storage::keys;
 
 /// The row of the state machine itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
-pub(crate) struct MachineRow {
+pub(super) struct MachineRow {
     /// The last assigned id of a queue or topic.
-    pub(crate) last_queue: QueueId,
+    #[bilrost(1)]
+    pub(super) last_queue: QueueId,
     /// A create with a lower fencing token is refused, see `directory_records`.
-    pub(crate) min_token: u64,
+    #[bilrost(2)]
+    pub(super) min_token: u64,
     /// The greatest token or revision that this shard has seen.
-    pub(crate) last_revision: u64,
+    #[bilrost(3)]
+    pub(super) last_revision: u64,
     /// Whether an id that is assigned now may have been that of an earlier queue or topic.
-    pub(crate) reuses_ids: bool,
+    #[bilrost(4)]
+    pub(super) reuses_ids: bool,
     /// The next block of message ids, see `id_pool`.
-    pub(crate) next_block: u64,
-    pub(crate) lane_limit: LaneLimit,
+    #[bilrost(5)]
+    pub(super) next_block: u64,
+    #[bilrost(6)]
+    lane_limit: LaneLimit,
     /// Messages from before this time do not expire, see `time_jumps`. Normally it is 0.
-    pub(crate) held_before: TimestampMs,
-    /// The shard was restored from a backup, and is not released yet. See `release`.
-    pub(crate) is_restored: bool,
+    #[bilrost(7)]
+    pub(super) suspended_before: TimestampMs,
+    /// The shard was restored from a backup, and an operator has not activated it yet. See `time_jumps`.
+    #[bilrost(8)]
+    pub(super) is_restored: bool,
     /// When the shard last continued from a copy that was behind the other shards. See `resume`.
-    pub(crate) recovered_at: TimestampMs,
+    #[bilrost(9)]
+    pub(super) recovered_at: TimestampMs,
     /// The shards that have not said yet which queues they migrated here after `last_known_queue`. See
     /// `migration::forgotten`.
-    pub(crate) awaited_shards: Vec<ShardId>,
+    #[bilrost(10)]
+    pub(super) awaited_shards: Vec<ShardId>,
     /// The value of `last_queue` in the copy from which the shard was recovered.
-    pub(crate) last_known_queue: QueueId,
+    #[bilrost(11)]
+    pub(super) last_known_queue: QueueId,
 }
 
 impl Tagged for MachineRow {}
 
 impl MachineRow {
     /// Reads the row, which does not exist before the first queue.
-    pub(crate) fn read(rows: &dyn RowSource) -> Result<Self, LoadError> {
+    fn read(rows: &dyn RowSource) -> Result<Self, LoadError> {
         let Some(value) = rows.get(&keys::machine())? else { return Ok(Self::default()) };
         Self::from_bytes(&value).map_err(|error| LoadError::row(&keys::machine(), error))
     }
@@ -56,8 +73,9 @@ impl MachineRow {
 /// The limit on the lanes of all queues of a shard. It is stored, so that the replicas
 /// refuse the same sends even while their releases have different defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
-pub(crate) struct LaneLimit {
-    pub(crate) lanes: u64,
+struct LaneLimit {
+    #[bilrost(1)]
+    lanes: u64,
 }
 
 impl Default for LaneLimit {
@@ -66,119 +84,158 @@ impl Default for LaneLimit {
     }
 }
 
-/// All queues and topics of one shard.
-///
-/// Invariant: its state is a function of its rows. The rows of messages, and bodies, are not in
-/// memory.
+/// All queues of one shard, including those of topics and subscriptions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct QueueMachine {
-    /// Live queues, and deleted ones that are not erased yet.
-    pub(crate) queues: BTreeMap<QueueId, Queue>,
-    /// Live queues by name.
-    pub(crate) names: BTreeMap<String, QueueId>,
-    pub(crate) row: MachineRow,
-    /// The shards of queues that were looked for here, see `name_release`.
-    pub(crate) located: BTreeMap<String, ShardId>,
+pub(crate) struct Queues {
+    /// Live queues, and deleted or migrated ones that are not erased yet.
+    pub(super) by_id: BTreeMap<QueueId, Queue>,
+    /// The queues that clients can use by name.
+    pub(super) names: BTreeMap<String, QueueId>,
+    pub(super) row: MachineRow,
+    /// The shards of queues that were looked for here, see `names`.
+    pub(super) located: BTreeMap<String, ShardId>,
     /// What all queues use of the limits that they share.
-    pub(crate) usage: Usage,
-    pub(crate) topics: Topics,
-    /// The last redrive of each queue.
-    pub(crate) redrives: BTreeMap<QueueId, RedriveJob>,
-    /// The redrives before the last one, newest first.
-    pub(crate) earlier_redrives: BTreeMap<QueueId, Vec<RedriveJob>>,
-    /// Migrations to other shards, by name. A finished one redirects to the new shard.
-    pub(crate) outgoing: BTreeMap<String, OutgoingMigration>,
-    /// Migrations from other shards that have not finished.
-    pub(crate) incoming: BTreeMap<QueueId, IncomingMigration>,
+    usage: Usage,
     /// Queues with changes that are only in memory.
-    pub(crate) dirty: BTreeSet<QueueId>,
-    /// Queues by when a tick has to visit them, so that idle ones cost no time. It is updated at
-    /// the end of each batch.
-    pub(crate) due_queues: BTreeSet<(TimestampMs, QueueId)>,
-    pub(crate) busy_queues: BusyQueues,
+    pub(super) dirty: BTreeSet<QueueId>,
+    /// It is updated at the end of each batch.
+    pub(super) due: DueIndex,
+    busy: BusyQueues,
 }
 
-/// All topics of a shard.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Topics {
-    pub(crate) by_id: BTreeMap<TopicId, Topic>,
-    /// The ids of the topics by name.
-    pub(crate) names: BTreeMap<String, TopicId>,
-    /// All subscriptions, by the queue that holds their copies.
-    pub(crate) subscriptions: BTreeMap<QueueId, Subscription>,
-}
+impl Queues {
+    /// Loads the queues. `role_of` gets the id and the name of each.
+    ///
+    /// Errors: the store failed, or a row is damaged or was written by a newer release.
+    pub(crate) fn load(
+        rows: &dyn RowSource,
+        role_of: impl Fn(QueueId, &str) -> QueueRole,
+    ) -> Result<Self, LoadError> {
+        let mut loaded = Self { row: MachineRow::read(rows)?, ..Self::default() };
+        scan_kind(rows, keys::LOCATED, &mut |key, value| {
+            loaded.located.insert(read_name(key)?, ShardId::from_bytes(value)?);
+            Ok(())
+        })?;
+        loaded.by_id = load_queues(rows, &role_of)?;
 
-impl QueueMachine {
-    /// A queue that is neither deleted nor migrated to another shard.
-    pub(crate) fn live_queue(&self, id: QueueId) -> Option<&Queue> {
-        self.queues.get(&id).filter(|queue| !queue.definition.is_deleted && !queue.is_cut_over)
+        for queue in loaded.by_id.values_mut() {
+            let is_closed = role_of(queue.id(), queue.name()).is_closed;
+            if queue.is_live() && queue.kind() == QueueKind::Named && !is_closed {
+                loaded.names.insert(queue.name().to_owned(), queue.id());
+            }
+            queue.update_due_index(&mut loaded.due);
+            loaded.usage.replace(Usage::default(), queue.usage());
+        }
+        Ok(loaded)
     }
 
-    /// The id of the queue `name`.
-    #[must_use]
-    pub fn queue_id(&self, name: &str) -> Option<QueueId> {
-        self.names.get(name).copied()
-    }
+    /// Writes the changes of a batch that are only in memory.
+    pub(crate) fn save(&mut self, rows: &mut Rows) {
+        for id in std::mem::take(&mut self.dirty) {
+            let Some(queue) = self.by_id.get_mut(&id) else { continue };
+            queue.write(rows);
+            queue.update_due_index(&mut self.due);
 
-    /// Whether the queue `name` is in this shard, or was migrated from here and has a redirect.
-    pub(crate) fn has_queue_or_redirect(&self, name: &str) -> bool {
-        self.queue_id(name).is_some() || self.redirect(name).is_some()
-    }
-
-    /// The id of the queue `name` if it is being migrated here and cannot be used yet.
-    #[must_use]
-    pub fn incoming_queue_id(&self, name: &str) -> Option<QueueId> {
-        let has_name =
-            |id: &QueueId| self.live_queue(*id).is_some_and(|queue| queue.definition.name == name);
-        let not_open = self.incoming.iter().rev().filter(|(_, migration)| !migration.is_open);
-        not_open.map(|(id, _)| *id).find(has_name)
-    }
-
-    /// The refusal of a command to a queue that is not live.
-    pub(crate) fn refusal_for_missing(&self, id: QueueId) -> Refusal {
-        if self.redirect_by_id(id).is_some() {
-            Refusal::QueueMigrated
-        } else {
-            Refusal::QueueMissing
+            if queue.parts().lanes.has_unpacked()
+                && let Some(evicted) = self.busy.add(id)
+                && let Some(evicted) = self.by_id.get_mut(&evicted)
+            {
+                evicted.pack_lanes();
+            }
         }
     }
 
-    /// The finished or cut-over migration of the queue `name`, if any. It redirects requests to the
-    /// shard that owns the queue now.
-    pub(crate) fn redirect(&self, name: &str) -> Option<&OutgoingMigration> {
-        self.outgoing.get(name).filter(|migration| migration.phase.is_cut_over())
+    /// Any queue, even one that is deleted or migrated.
+    pub(crate) fn get(&self, id: QueueId) -> Option<&Queue> {
+        self.by_id.get(&id)
     }
 
-    /// As [`Self::redirect`], by the id that the queue had here.
-    pub(crate) fn redirect_by_id(&self, id: QueueId) -> Option<&OutgoingMigration> {
-        self.outgoing
-            .values()
-            .find(|migration| migration.queue == id && migration.phase.is_cut_over())
+    /// A queue that is neither deleted nor migrated to another shard.
+    pub(crate) fn live(&self, id: QueueId) -> Option<&Queue> {
+        self.get(id).filter(|queue| queue.is_live())
+    }
+
+    /// All queues in the order of their ids, even those that are deleted or migrated.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Queue> {
+        self.by_id.values()
+    }
+
+    pub(crate) fn iter_live(&self) -> impl Iterator<Item = &Queue> {
+        self.iter().filter(|queue| queue.is_live())
     }
 
     /// Changes one queue, and updates the sums over all queues. Returns `None` if the queue does
     /// not exist.
-    pub(crate) fn change_queue<R>(
+    pub(crate) fn change<R>(
         &mut self,
         id: QueueId,
         change: impl FnOnce(&mut Queue) -> R,
     ) -> Option<R> {
-        let queue = self.queues.get_mut(&id)?;
+        let queue = self.by_id.get_mut(&id)?;
+        let suspended_before =
+            if self.row.is_restored { TimestampMs(u64::MAX) } else { self.row.suspended_before };
+
         let used_before = queue.usage();
-        queue.counters.held_before =
-            if self.row.is_restored { TimestampMs(u64::MAX) } else { self.row.held_before };
-        let result = change(queue);
-        if queue.count() == 0 {
-            queue.counters.has_expired_arrivals = false;
-            queue.counters.set_back_to = None;
-        }
-        if queue.counters.dead_letter_blocked.is_some() && !queue.may_have_dead_letters() {
-            queue.unblock_dead_letters();
-        }
-        queue.update_group_batches();
+        let result = queue.apply(suspended_before, change);
         self.usage.replace(used_before, queue.usage());
         self.dirty.insert(id);
         Some(result)
+    }
+
+    /// See [`MigrationSource::copy_dedup_ids_to`]. The target is stored with its migration, so no row of
+    /// the queue changes.
+    pub(crate) fn copy_dedup_ids_to(&mut self, id: QueueId, target: Option<DedupCopyTarget>) {
+        if let Some(queue) = self.by_id.get_mut(&id) {
+            MigrationSource::of(queue).copy_dedup_ids_to(target);
+        }
+    }
+
+    /// Sends messages to a live queue, within the limits of the shard. For the refusals, see
+    /// [`crate::Command::Send`].
+    pub(crate) fn send(
+        &mut self,
+        context: &Context,
+        id: QueueId,
+        key: Option<DedupKey>,
+        messages: Vec<NewMessage>,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        // Only a publish adds messages to the queue of a subscription.
+        if self.live(id).is_none_or(|queue| queue.kind() != QueueKind::Named) {
+            return Err(Refusal::QueueMissing);
+        }
+
+        let capacity = self.capacity();
+        let sent = self.change(id, |queue| queue.send(context, key, messages, capacity, rows));
+        let reply = sent.ok_or(Refusal::QueueMissing)??;
+
+        self.renew_message_ids(id, rows);
+        Ok(reply)
+    }
+
+    /// Changes the row of the state machine itself.
+    pub(super) fn change_row<R>(
+        &mut self,
+        rows: &mut Rows,
+        change: impl FnOnce(&mut MachineRow) -> R,
+    ) -> R {
+        let result = change(&mut self.row);
+        rows.put(keys::machine(), self.row.to_bytes());
+        result
+    }
+
+    /// The queues with pending work, by its due time.
+    pub(crate) const fn due(&self) -> &DueIndex {
+        &self.due
+    }
+
+    /// What all queues together use of the shard's limits.
+    pub(crate) const fn usage(&self) -> Usage {
+        self.usage
+    }
+
+    pub(crate) const fn lane_limit(&self) -> u64 {
+        self.row.lane_limit.lanes
     }
 
     /// How much of the shard's limits is left.
@@ -193,5 +250,10 @@ impl QueueMachine {
     /// How many lanes may still be created.
     pub(crate) const fn free_lanes(&self) -> u64 {
         self.row.lane_limit.lanes.saturating_sub(self.usage.lanes)
+    }
+
+    /// How many more messages of a queue the limits of the server allow in flight.
+    pub(crate) fn in_flight_capacity(&self, queue: &Queue) -> u64 {
+        queue.in_flight_capacity().min(self.capacity().in_flight)
     }
 }

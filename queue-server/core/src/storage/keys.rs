@@ -45,7 +45,9 @@
 //! Queue, topic, generation and the lane of a delay are u32, all other numbers u64. They are big-endian, so keys sort as
 //! their numbers do.
 
-use tercet_machine::{DecodeError, DenseKeyRange, Key, Reader, TimestampMs, Writer, key_with_name};
+use tercet_machine::{
+    Count as _, DecodeError, DenseKeyRange, Key, Reader, TimestampMs, Writer, key_with_name,
+};
 
 use crate::limits::PACK_SIZE;
 use crate::model::delay::DelayKey;
@@ -212,12 +214,12 @@ pub(crate) fn prefetch_message(queue: QueueId, seq: u64, prefetch: &mut Vec<Key>
     prefetch.extend([numbered(MESSAGE, queue, seq), pack(queue, pack_of(seq))]);
 }
 
-pub(crate) fn delayed(queue: QueueId, DelayKey { generation, lane, due, id }: DelayKey) -> Key {
+pub(crate) fn delayed(queue: QueueId, delay: DelayKey) -> Key {
     let mut key = start(DELAYED, queue, 29);
-    key.u32(generation);
-    key.u32(lane);
-    key.u64(due.0);
-    key.u64(id.0);
+    key.u32(delay.generation);
+    key.u32(delay.lane);
+    key.u64(delay.due.0);
+    key.u64(delay.id.0);
     key.finish()
 }
 
@@ -225,6 +227,7 @@ pub(crate) fn delayed(queue: QueueId, DelayKey { generation, lane, due, id }: De
 pub(crate) fn read_delayed(key: &[u8]) -> Result<DelayKey, DecodeError> {
     let mut input = Reader::new(Key::copy_from_slice(key));
     input.raw(PREFIX_BYTES)?;
+
     let key = DelayKey {
         generation: input.u32()?,
         lane: input.u32()?,
@@ -250,13 +253,13 @@ pub(crate) fn rate_window(queue: QueueId, subject: NameHash) -> Key {
 }
 
 pub(crate) fn schedule(queue: QueueId, name: &str) -> Key {
-    let mut key = start(SCHEDULE, queue, name.len().saturating_add(PREFIX_BYTES));
+    let mut key = start(SCHEDULE, queue, PREFIX_BYTES.plus(name.len()));
     key.raw(name.as_bytes());
     key.finish()
 }
 
 pub(crate) fn dedup(queue: QueueId, id: &[u8]) -> Key {
-    let mut key = start(DEDUP, queue, id.len().saturating_add(PREFIX_BYTES));
+    let mut key = start(DEDUP, queue, PREFIX_BYTES.plus(id.len()));
     key.raw(id);
     key.finish()
 }
@@ -266,7 +269,9 @@ pub(crate) fn dedup_pack(queue: QueueId, pack: DedupPack) -> Key {
 }
 
 /// As [`dedup_pack`], without an allocation.
-pub(crate) fn dedup_pack_array(queue: QueueId, (until, number): DedupPack) -> [u8; 21] {
+pub(crate) fn dedup_pack_array(queue: QueueId, pack: DedupPack) -> [u8; 21] {
+    let (until, number) = pack;
+
     let mut key = [0; 21];
     let (start, end) = key.split_at_mut(13);
     start.copy_from_slice(&numbered_array(DEDUP_PACK, queue, until.0));

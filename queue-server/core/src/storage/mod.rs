@@ -2,4 +2,5 @@
 
 pub(crate) mod keys;
 pub(crate) mod packed_messages;
+pub(crate) mod pages;
 pub(crate) mod scan;

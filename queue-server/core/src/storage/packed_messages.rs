@@ -15,7 +15,7 @@
 //! other packs of its page (4096 positions, see `message_index`), once that page has no message
 //! left.
 
-use tercet_machine::{DecodeError, Layout, Rows, TimestampMs};
+use tercet_machine::{Count as _, DecodeError, Layout, Rows, TimestampMs};
 
 use crate::limits::PACK_SIZE;
 use crate::model::ids::{MessageId, QueueId};
@@ -45,14 +45,15 @@ fn check_messages(pack: &MessagePack) -> Result<(), DecodeError> {
 }
 
 impl PackedRun {
-    const fn end(&self) -> u8 {
-        self.offset.saturating_add(self.count)
+    fn end(&self) -> u8 {
+        self.offset.plus(self.count)
     }
 
     fn continues_with(&self, next: &Self) -> bool {
         self.end() == next.offset
             && self.first.plus(u64::from(self.count)) == next.first
-            && (self.sent, self.body_bytes) == (next.sent, next.body_bytes)
+            && self.sent == next.sent
+            && self.body_bytes == next.body_bytes
     }
 }
 
@@ -66,9 +67,10 @@ impl MessagePack {
             sent: row.sent,
             body_bytes: row.body_bytes,
         };
-        match self.0.last_mut().filter(|last| last.continues_with(&new)) {
-            Some(last) => last.count = last.count.saturating_add(1),
-            None => self.0.push(new),
+
+        match self.0.last_mut() {
+            Some(last) if last.continues_with(&new) => last.count.increase(1),
+            _ => self.0.push(new),
         }
     }
 
@@ -76,7 +78,7 @@ impl MessagePack {
     pub(crate) fn message(&self, seq: u64) -> Option<MessageRow> {
         let offset = pack_offset(seq);
         let run = self.0.iter().find(|run| (run.offset..run.end()).contains(&offset))?;
-        let id = run.first.plus(u64::from(offset.saturating_sub(run.offset)));
+        let id = run.first.plus(u64::from(offset.minus(run.offset)));
         Some(MessageRow::plain(id, run.sent, run.body_bytes))
     }
 
@@ -84,8 +86,8 @@ impl MessagePack {
     pub(crate) fn first_from(&self, seq: u64) -> Option<(u64, TimestampMs)> {
         let offset = pack_offset(seq);
         let run = self.0.iter().find(|run| run.end() > offset)?;
-        let steps = run.offset.max(offset).saturating_sub(offset);
-        Some((seq.saturating_add(u64::from(steps)), run.sent))
+        let steps = run.offset.max(offset).minus(offset);
+        Some((seq.plus(u64::from(steps)), run.sent))
     }
 }
 
@@ -118,19 +120,26 @@ impl OpenPack {
 
     /// The pack with this number, if it is the open one.
     pub(crate) fn get(&self, number: u64) -> Option<&MessagePack> {
-        Some(&self.pack).filter(|pack| self.number == number && !pack.0.is_empty())
+        if self.number != number || self.pack.0.is_empty() {
+            return None;
+        }
+        Some(&self.pack)
     }
 
     fn write_if_dirty(&mut self, queue: QueueId, rows: &mut Rows) {
-        if std::mem::take(&mut self.is_dirty) {
-            let (key, value) = (keys::pack(queue, self.number), self.pack.to_bytes());
-            if self.has_row {
-                rows.put(key, value);
-            } else {
-                rows.add(key, value);
-            }
-            self.has_row = true;
+        if !self.is_dirty {
+            return;
         }
+
+        let key = keys::pack(queue, self.number);
+        if self.has_row {
+            rows.put(key, self.pack.to_bytes());
+        } else {
+            rows.add(key, self.pack.to_bytes());
+        }
+
+        self.has_row = true;
+        self.is_dirty = false;
     }
 
     /// Writes the pack at the end of a batch, and closes it if `next_position` is in another pack.

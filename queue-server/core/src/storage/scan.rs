@@ -4,7 +4,7 @@ use tercet_machine::{DecodeError, LoadError, RowSource, StoreFailure};
 
 /// The failure of a read that finds a row which cannot be decoded.
 pub(crate) fn row_error(key: &[u8], error: DecodeError) -> StoreFailure {
-    StoreFailure(LoadError::row(key, error).to_string())
+    StoreFailure::new(LoadError::row(key, error).to_string())
 }
 
 /// Calls `visit` with the key and the value of each row within `from..to`, for as long as it returns
@@ -22,5 +22,9 @@ pub(crate) fn scan_rows(
             false
         })
     })?;
-    failure.map_or(Ok(()), Err)
+
+    match failure {
+        Some(failure) => Err(failure),
+        None => Ok(()),
+    }
 }

@@ -7,17 +7,24 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use tercet_machine::TimestampMs;
+use tercet_machine::{Count as _, TimestampMs};
 
 use crate::model::ids::QueueId;
 
 /// The order of service among teams, or among queues.
 #[derive(Clone, Debug)]
 struct Turns<P> {
-    /// The parties with work that are no newcomers. Each has the round and the number of its last turn.
-    places: BTreeMap<P, (u64, Reverse<u64>)>,
+    /// The parties with work that are not newcomers.
+    places: BTreeMap<P, Place>,
     round: u64,
     turns_in_round: u64,
+}
+
+/// When a party was last served. An earlier round comes first, and within a round the later turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    round: u64,
+    turn: Reverse<u64>,
 }
 
 impl<P> Default for Turns<P> {
@@ -31,8 +38,10 @@ impl<P: Ord + Clone> Turns<P> {
     /// which the work of each became due; of newcomers, the latest is first.
     fn begin_round(&mut self, due: &BTreeMap<P, TimestampMs>) -> Vec<P> {
         self.places.retain(|party, _| due.contains_key(party));
-        self.round = self.round.saturating_add(1);
+        self.round.increase(1);
         self.turns_in_round = 0;
+
+        // A newcomer has no place, and `None` sorts first.
         let mut order: Vec<_> = due
             .iter()
             .map(|(party, due)| (self.places.get(party).copied(), Reverse(*due), party))
@@ -44,8 +53,8 @@ impl<P: Ord + Clone> Turns<P> {
     /// Records that a party was served. The last one of a round may have got less than it wanted, so
     /// it comes before the others of that round next time.
     fn end_turn(&mut self, party: P) {
-        self.turns_in_round = self.turns_in_round.saturating_add(1);
-        self.places.insert(party, (self.round, Reverse(self.turns_in_round)));
+        self.turns_in_round.increase(1);
+        self.places.insert(party, Place { round: self.round, turn: Reverse(self.turns_in_round) });
     }
 }
 
@@ -59,7 +68,7 @@ pub struct TeamTurns {
 
 impl TeamTurns {
     /// Begins a round. `due` has the queues with work, each with its team and the time at which the
-    /// work became due.
+    /// work became due. Returns the teams in the order of service, each with its queues in order.
     pub fn begin_round<'a>(
         &mut self,
         due: impl Iterator<Item = (QueueId, &'a str, TimestampMs)>,
@@ -70,13 +79,14 @@ impl TeamTurns {
             due_queues.insert(queue, time);
             team_of.insert(queue, team);
         }
+
         let mut queues_of: BTreeMap<&str, Vec<QueueId>> = BTreeMap::new();
         for queue in self.queues.begin_round(&due_queues) {
-            queues_of
-                .entry(team_of.get(&queue).copied().unwrap_or_default())
-                .or_default()
-                .push(queue);
+            let team = team_of.get(&queue).copied().unwrap_or_default();
+            queues_of.entry(team).or_default().push(queue);
         }
+
+        // A team is due when its first queue is.
         let due_teams = queues_of.iter().filter_map(|(team, queues)| {
             Some(((*team).to_owned(), *due_queues.get(queues.first()?)?))
         });

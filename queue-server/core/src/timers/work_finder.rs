@@ -13,70 +13,45 @@
 
 use std::collections::BTreeMap;
 
-use tercet_machine::{RowSource, StoreFailure, TimestampMs};
+use tercet_machine::{Count as _, RowSource, StoreFailure, TimestampMs};
 
 use crate::collections::shares::{share_of, with_number_left};
 use crate::commands::command::Command;
 use crate::commands::due_work::DueWork;
+use crate::history::ages::last_match;
 use crate::limits::{
     MAX_CHECKED_DELAYS, MAX_CORRECTED_DELAYS, MAX_LANES_PER_TURN, MAX_TICK_DEDUP_IDS,
-    MIN_TICK_SHARE, tick_budget,
+    MAX_TICK_ERASES, MAX_TICK_EVENT_ERASES, MAX_TICK_LANE_STEPS, MAX_TICK_MIGRATIONS,
+    MAX_TICK_REDRIVES, MIN_TICK_SHARE, tick_budget,
 };
 use crate::migration::batch::next_migration_batch;
+use crate::migration::phases::OutgoingMigration;
+use crate::migration::state::Migrations;
 use crate::model::address::BlockedReason;
 use crate::model::delay::DelayKey;
 use crate::model::ids::QueueId;
 use crate::model::redrive::RedriveJob;
-use crate::parts::waiting::Waiting;
 use crate::parts::waiting::delays::DelayCorrection;
-use crate::queue::state::Queue;
-use crate::shard::migrations::OutgoingMigration;
-use crate::shard::state::QueueMachine;
+use crate::queue::due_times::WorkKind;
+use crate::queue::state::{Queue, QueueParts};
+use crate::shard::body_reader::BodyReader;
+use crate::shard::state::Queues;
 use crate::storage::keys::DedupPack;
-use crate::timers::due_times::WorkKind;
 use crate::timers::turns::TeamTurns;
-use crate::transfer::body_reader::BodyReader;
+use crate::topic::state::Topics;
+use crate::transfer::redrive_job::Redrives;
+use crate::transfer::route::Router;
 use crate::transfer::tick_policy::TickPolicy;
 
 /// The most items that [`WorkFinder::expired_in_lane`] returns.
 const EXPIRY_ITEMS_PER_LANE: usize = 2;
 
-impl QueueMachine {
-    /// The next tick, or `None` if nothing is due at `now`. `team_of` gives the team of a queue or
-    /// topic by its name. Errors: the store failed, or a row is damaged.
-    pub fn next_tick<'a>(
-        &self,
-        rows: &dyn RowSource,
-        now: TimestampMs,
-        turns: &mut TeamTurns,
-        team_of: impl Fn(&str) -> &'a str,
-        policy: &dyn TickPolicy,
-    ) -> Result<Option<Command>, StoreFailure> {
-        let mut finder = WorkFinder::new(self, rows, now, policy);
-        let due = finder.due_queues().into_iter().filter_map(|(id, due)| {
-            let payer = self.subscriber_of(id).unwrap_or(self.queues.get(&id)?.topic_name());
-            Some((id, team_of(payer), due))
-        });
-        for ((team, queues), teams_left) in with_number_left(turns.begin_round(due)) {
-            let end_of_team = finder.spent.saturating_add(finder.share(tick_budget(), teams_left));
-            for (queue, queues_left) in with_number_left(queues) {
-                let share = finder.share(end_of_team, queues_left);
-                if share == 0 {
-                    break;
-                }
-                if finder.serve(queue, share)? {
-                    turns.end_turn(&team, queue);
-                }
-            }
-        }
-        let items = finder.items;
-        Ok((!items.is_empty()).then_some(Command::Tick { items }))
-    }
-}
-
 /// Builds one tick.
-struct WorkFinder<'a> {
-    machine: &'a QueueMachine,
+pub(crate) struct WorkFinder<'a> {
+    queues: &'a Queues,
+    redrives: &'a Redrives,
+    topics: &'a Topics,
+    router: Router<'a>,
     rows: &'a dyn RowSource,
     now: TimestampMs,
     policy: &'a dyn TickPolicy,
@@ -93,20 +68,28 @@ struct WorkFinder<'a> {
 }
 
 impl<'a> WorkFinder<'a> {
-    fn new(
-        machine: &'a QueueMachine,
+    pub(crate) fn new(
+        queues: &'a Queues,
+        migrations: &'a Migrations,
+        redrives: &'a Redrives,
+        topics: &'a Topics,
         rows: &'a dyn RowSource,
         now: TimestampMs,
         policy: &'a dyn TickPolicy,
     ) -> Self {
-        let sending = machine.outgoing.values().filter(|migration| migration.phase.is_sending());
         Self {
-            machine,
+            queues,
+            redrives,
+            topics,
+            router: Router::new(queues, migrations),
             rows,
             now,
             policy,
             bodies: BodyReader::new(rows),
-            migrations: sending.map(|migration| (migration.queue, migration)).collect(),
+            migrations: migrations
+                .sending()
+                .map(|migration| (migration.queue, migration))
+                .collect(),
             items: Vec::new(),
             spent: 0,
             served: BTreeMap::new(),
@@ -114,11 +97,42 @@ impl<'a> WorkFinder<'a> {
         }
     }
 
+    /// See [`crate::QueueMachine::next_tick`].
+    pub(crate) fn into_tick<'t>(
+        mut self,
+        turns: &mut TeamTurns,
+        team_of: impl Fn(&str) -> &'t str,
+    ) -> Result<Option<Command>, StoreFailure> {
+        let due = self.due_queues().into_iter().filter_map(|(id, due)| {
+            let queue = self.queues.get(id)?;
+            let payer = self.topics.subscriber_of(queue).unwrap_or(queue.topic_name());
+            Some((id, team_of(payer), due))
+        });
+        let teams = turns.begin_round(due);
+
+        for ((team, queues), teams_left) in with_number_left(teams) {
+            let end_of_team = self.spent.plus(self.share(tick_budget(), teams_left));
+            for (queue, queues_left) in with_number_left(queues) {
+                let share = self.share(end_of_team, queues_left);
+                if share == 0 {
+                    break;
+                }
+                if self.serve(queue, share)? {
+                    turns.end_turn(&team, queue);
+                }
+            }
+        }
+
+        if self.items.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Command::Tick { items: self.items }))
+    }
+
     /// The queues with work, and when that became due.
     fn due_queues(&self) -> BTreeMap<QueueId, TimestampMs> {
-        let machine = self.machine;
-        let timers = machine.due_queues.range(..=(self.now, QueueId(u32::MAX)));
-        let redrives = machine.redrives.iter().filter_map(|(id, job)| Some((*id, job.due()?)));
+        let timers = self.queues.due().range(..=(self.now, QueueId(u32::MAX)));
+        let redrives = self.redrives.due_times();
         let migrations = self.migrations.iter().map(|(id, it)| (*id, it.changed.min(self.now)));
         // Work that is due "at once" has become so just now, if the queue is a newcomer.
         let timers = timers.map(|(due, id)| (*id, if due.0 == 0 { self.now } else { *due }));
@@ -131,35 +145,43 @@ impl<'a> WorkFinder<'a> {
         share_of(left, parties).max(MIN_TICK_SHARE).min(left)
     }
 
-    /// The kinds of work of a queue that are due, and that this tick has room for.
+    /// The kinds of work of a queue that are due, and whose limits this tick has not reached.
     fn due_kinds(&self, queue: &Queue) -> Vec<WorkKind> {
-        let redrive = self.machine.redrives.get(&queue.id).and_then(RedriveJob::due);
-        let times = queue.due_times().chain(redrive.map(|due| (WorkKind::Redrive, due)));
         let mut kinds: Vec<WorkKind> =
-            times.filter_map(|(kind, due)| (due <= self.now).then_some(kind)).collect();
-        kinds.extend(self.migrations.contains_key(&queue.id).then_some(WorkKind::Migration));
+            queue.due_times().filter(|(_, due)| *due <= self.now).map(|(kind, _)| kind).collect();
+        let redrive = self.redrives.last(queue.id()).and_then(RedriveJob::due);
+        if redrive.is_some_and(|due| due <= self.now) {
+            kinds.push(WorkKind::Redrive);
+        }
+        if self.migrations.contains_key(&queue.id()) {
+            kinds.push(WorkKind::Migration);
+        }
+
         // After an outage a message may be past both ages. It is a dead letter, and is not lost.
         if kinds.contains(&WorkKind::DeadLettersByAge) {
             kinds.retain(|kind| *kind != WorkKind::Expire);
         }
-        kinds.retain(|kind| self.served.get(kind).is_none_or(|n| *n < kind.max_queues_per_tick()));
+        kinds.retain(|kind| {
+            self.served.get(kind).is_none_or(|count| *count < max_queues_per_tick(*kind))
+        });
         kinds.sort_unstable();
         kinds
     }
 
     /// Adds items of a queue for about `share` messages. Returns whether it has got any.
     fn serve(&mut self, id: QueueId, share: usize) -> Result<bool, StoreFailure> {
-        let Some(queue) = self.machine.queues.get(&id) else { return Ok(false) };
+        let Some(queue) = self.queues.get(id) else { return Ok(false) };
         let before = self.spent;
         for (kind, kinds_left) in with_number_left(self.due_kinds(queue)) {
-            let left = before.saturating_add(share).saturating_sub(self.spent);
+            let left = before.plus(share).saturating_sub(self.spent);
             let mut items = self.find(kind, queue, share_of(left, kinds_left).max(1))?;
             self.block_unless_admitted(id, kind, &mut items)?;
+
             if !items.is_empty() {
-                let served = self.served.entry(kind).or_default();
-                *served = served.saturating_add(1);
+                self.served.entry(kind).or_default().increase(1);
             }
-            self.spent = items.iter().map(DueWork::cost).fold(self.spent, usize::saturating_add);
+
+            self.spent = items.iter().map(DueWork::cost).fold(self.spent, usize::plus);
             self.items.extend(items);
         }
         Ok(self.spent > before)
@@ -172,9 +194,13 @@ impl<'a> WorkFinder<'a> {
         kind: WorkKind,
         items: &mut Vec<DueWork>,
     ) -> Result<(), StoreFailure> {
-        let Some(flow) = self.machine.flow_of(queue).filter(|_| !items.is_empty()) else {
+        if items.is_empty() {
+            return Ok(());
+        }
+        let Some(flow) = self.queues.flow_of(queue, self.topics.subscription(queue)) else {
             return Ok(());
         };
+
         let is_forward = kind == WorkKind::Forwards;
         let target = match kind {
             WorkKind::Forwards => flow.endpoint,
@@ -205,6 +231,7 @@ impl<'a> WorkFinder<'a> {
         target: &str,
         items: &[DueWork],
     ) -> Result<Option<usize>, StoreFailure> {
+        let Some(queue) = self.queues.get(queue) else { return Ok(None) };
         for (index, item) in items.iter().enumerate() {
             let seqs = match item {
                 DueWork::Forward { seq, .. } | DueWork::DeadLetter { seq, .. } => vec![*seq],
@@ -219,7 +246,8 @@ impl<'a> WorkFinder<'a> {
                 }
                 _ => continue,
             };
-            let rows = self.machine.messages(self.rows, queue, &seqs)?;
+
+            let rows = queue.read_messages(self.rows, &seqs)?;
             let sizes: Vec<u32> = rows.iter().flatten().map(|row| row.body_bytes).collect();
             if !self.policy.admit(source, target, &sizes) {
                 return Ok(Some(index));
@@ -235,9 +263,10 @@ impl<'a> WorkFinder<'a> {
         queue: &Queue,
         count: usize,
     ) -> Result<Vec<DueWork>, StoreFailure> {
-        let Self { machine, rows, now, .. } = *self;
-        let id = queue.id;
-        let Waiting { delays, parked } = &queue.waiting;
+        let Self { router, rows, now, .. } = *self;
+        let id = queue.id();
+        let QueueParts { delays, parked, leases, events, .. } = queue.parts();
+
         Ok(match kind {
             WorkKind::Migration => {
                 let Some(migration) = self.migrations.get(&id) else { return Ok(Vec::new()) };
@@ -245,8 +274,8 @@ impl<'a> WorkFinder<'a> {
                 batch.map(|batch| DueWork::Migrate { queue: id, batch }).into_iter().collect()
             }
             WorkKind::Redrive => {
-                let Some(job) = machine.redrives.get(&id) else { return Ok(Vec::new()) };
-                let batch = machine.redrive_batch(queue, job, &mut self.bodies, self.policy)?;
+                let Some(job) = self.redrives.last(id) else { return Ok(Vec::new()) };
+                let batch = router.redrive_batch(queue, job, &mut self.bodies, self.policy)?;
                 batch.map(|batch| DueWork::Redrive { queue: id, batch }).into_iter().collect()
             }
             WorkKind::EndOverrides => vec![DueWork::EndOverrides { queue: id }],
@@ -257,11 +286,11 @@ impl<'a> WorkFinder<'a> {
             WorkKind::CorrectDelays => self.misdated_delays(queue)?.into_iter().collect(),
             WorkKind::DedupPacks => self.dedup_packs(queue)?.into_iter().collect(),
             WorkKind::Events => {
-                let (from, to) = queue.events.list_due(rows, id, now)?;
+                let (from, to) = events.list_due(rows, id, now)?;
                 vec![DueWork::Events { queue: id, from, to }]
             }
             WorkKind::Leases => {
-                let due = queue.leases.list_due(now, count).into_iter();
+                let due = leases.list_due(now, count).into_iter();
                 due.map(|(delivery, seq)| DueWork::Lease { queue: id, delivery, seq }).collect()
             }
             WorkKind::Wake => {
@@ -271,21 +300,26 @@ impl<'a> WorkFinder<'a> {
             WorkKind::Delays => delay_items(id, delays.list_due(rows, now, count)?),
             WorkKind::StaleDelays => delay_items(id, delays.list_stale(rows, count)?),
             WorkKind::ParkedDeadLetters => {
-                machine.find_parked_dead_letters(queue, count, now, &mut self.bodies)?
+                router.find_parked_dead_letters(queue, count, now, &mut self.bodies)?
             }
             WorkKind::DeadLettersByAge => self.dead_letters_by_age(queue, count)?,
             WorkKind::Expire => self.expired(queue, count)?,
             WorkKind::ExpireRetained => self.expired_retained(queue, count)?,
-            WorkKind::Forwards => machine.find_forwards(queue, count, &mut self.bodies)?,
+            WorkKind::Forwards => {
+                let Some(endpoint) = self.topics.endpoint_queue(id) else { return Ok(Vec::new()) };
+                router.find_forwards(queue, endpoint, count, &mut self.bodies)?
+            }
         })
     }
 
+    /// The next step of the search for delays that began at a wrong time.
     fn misdated_delays(&self, queue: &Queue) -> Result<Option<DueWork>, StoreFailure> {
-        let delays = &queue.waiting.delays;
+        let delays = queue.parts().delays;
         let Some(DelayCorrection { set_back, unchecked }) = delays.correction() else {
             return Ok(None);
         };
-        let read = delays.read_from(self.rows, unchecked, MAX_CHECKED_DELAYS.saturating_add(1))?;
+        let read = delays.read_from(self.rows, unchecked, MAX_CHECKED_DELAYS.plus(1))?;
+
         let mut delayed = Vec::new();
         let mut next = None;
         for (checked, (key, row)) in read.into_iter().enumerate() {
@@ -293,24 +327,33 @@ impl<'a> WorkFinder<'a> {
                 next = Some(key);
                 break;
             }
-            delayed.extend(set_back.is_misdated(&row, self.now).then_some(key));
+            if set_back.is_misdated(&row, self.now) {
+                delayed.push(key);
+            }
         }
-        Ok(Some(DueWork::CorrectDelays { queue: queue.id, delayed, from: unchecked, next }))
+        Ok(Some(DueWork::CorrectDelays { queue: queue.id(), delayed, from: unchecked, next }))
     }
 
     /// The packs of deduplication keys that have ended, and the first that has not, which sets the
     /// queue's next due time.
     fn dedup_packs(&mut self, queue: &Queue) -> Result<Option<DueWork>, StoreFailure> {
+        if self.dedup_ids >= MAX_TICK_DEDUP_IDS {
+            return Ok(None);
+        }
+
         let until = queue.dedup_expiry_time(self.now);
         let mut packs = Vec::new();
-        if self.dedup_ids < MAX_TICK_DEDUP_IDS {
-            queue.dedup.scan_packs(self.rows, DedupPack::default(), |pack, count| {
-                packs.push(pack);
-                self.dedup_ids = self.dedup_ids.saturating_add(count);
-                self.dedup_ids < MAX_TICK_DEDUP_IDS && pack.0 <= until
-            })?;
+        queue.parts().dedup.scan_packs(self.rows, DedupPack::default(), |pack, count| {
+            let (end, _) = pack;
+            packs.push(pack);
+            self.dedup_ids.increase(count);
+            self.dedup_ids < MAX_TICK_DEDUP_IDS && end <= until
+        })?;
+
+        if packs.is_empty() {
+            return Ok(None);
         }
-        Ok((!packs.is_empty()).then_some(DueWork::DedupPacks { queue: queue.id, packs }))
+        Ok(Some(DueWork::DedupPacks { queue: queue.id(), packs }))
     }
 
     /// The visible messages that are dead letters because of their age. For each lane it also lists
@@ -325,52 +368,56 @@ impl<'a> WorkFinder<'a> {
             .lanes_for_dead_letters()
             .take_while(|(oldest, _)| queue.is_too_old(*oldest, self.now));
         let lanes = lanes.map(|(_, lane)| lane).take(count.min(MAX_LANES_PER_TURN)).collect();
+
         let mut too_old = Vec::new();
         let mut younger = Vec::new();
         for (lane, lanes_left) in with_number_left(lanes) {
             let left = count.saturating_sub(too_old.len()).saturating_sub(younger.len());
             // Of a message group, only those before its first message in flight.
-            let ready = queue.lanes.get(lane).map_or(0, |state| state.ready(true)).max(1);
+            let ready = queue.parts().lanes.get(lane).map_or(0, |state| state.ready(true)).max(1);
             let share =
                 share_of(left, lanes_left).min(usize::try_from(ready).unwrap_or(usize::MAX));
 
-            for seq in queue.index.list_ready(queue.visible_span(lane, 0), share) {
+            for seq in queue.parts().index.list_ready(queue.visible_span(lane, 0), share) {
                 if !self.is_older(queue, seq, age_ms)? {
-                    younger.push(DueWork::Expire { queue: queue.id, seq });
+                    younger.push(DueWork::Expire { queue: queue.id(), seq });
                     break;
                 }
                 too_old.push(seq);
             }
         }
-        let mut items = self.machine.dead_letter_items(queue, too_old, &mut self.bodies)?;
+
+        let mut items = self.router.dead_letter_items(queue, too_old, &mut self.bodies)?;
         items.append(&mut younger);
         Ok(items)
     }
 
     fn expired(&self, queue: &Queue, count: usize) -> Result<Vec<DueWork>, StoreFailure> {
-        let retention_ms = queue.definition.attributes.retention_ms();
-        let lanes =
-            queue.lanes.by_age().take_while(|(oldest, _)| queue.expiry(*oldest) <= self.now);
+        let retention_ms = queue.attributes().retention_ms();
+        let by_age = queue.parts().lanes.by_age();
+        let lanes = by_age.take_while(|(oldest, _)| queue.expiry(*oldest) <= self.now);
+
         let mut items = Vec::new();
         for (_, lane) in lanes.take(count.div_ceil(EXPIRY_ITEMS_PER_LANE)) {
             let seqs = self
                 .expired_in_lane(queue, lane, retention_ms, |seq| queue.first_visible(lane, seq))?;
-            items.extend(seqs.into_iter().map(|seq| DueWork::Expire { queue: queue.id, seq }));
+            items.extend(seqs.into_iter().map(|seq| DueWork::Expire { queue: queue.id(), seq }));
         }
         Ok(items)
     }
 
     fn expired_retained(&self, queue: &Queue, count: usize) -> Result<Vec<DueWork>, StoreFailure> {
-        let rewind_ms = queue.definition.attributes.rewind_ms();
-        let retained = &queue.retained;
+        let rewind_ms = queue.attributes().rewind_ms();
+        let retained = queue.parts().retained;
         let lanes =
             retained.by_age().take_while(|(oldest, _)| queue.rewind_end(*oldest) <= self.now);
+
         let mut items = Vec::new();
         for (_, lane) in lanes.take(count.div_ceil(EXPIRY_ITEMS_PER_LANE)) {
             let seqs =
                 self.expired_in_lane(queue, lane, rewind_ms, |seq| retained.first_from(lane, seq))?;
             items.extend(
-                seqs.into_iter().map(|seq| DueWork::ExpireRetained { queue: queue.id, seq }),
+                seqs.into_iter().map(|seq| DueWork::ExpireRetained { queue: queue.id(), seq }),
             );
         }
         Ok(items)
@@ -390,37 +437,32 @@ impl<'a> WorkFinder<'a> {
         if !self.is_older(queue, first, age_ms)? {
             return Ok(vec![first]);
         }
-        let span = (first, queue.next_position(lane));
+
+        let span = first..queue.next_position(lane);
         let last = last_match(span, &first_from, |seq| self.is_older(queue, seq, age_ms))?;
-        Ok([last].into_iter().chain(first_from(last.saturating_add(1))).collect())
+        Ok([last].into_iter().chain(first_from(last.plus(1))).collect())
     }
 
     /// Whether the message at `seq` was enqueued at least `age_ms` ago.
     fn is_older(&self, queue: &Queue, seq: u64, age_ms: u64) -> Result<bool, StoreFailure> {
-        let row = self.machine.message(self.rows, queue.id, seq)?;
+        let row = queue.read_message(self.rows, seq)?;
         Ok(row.is_some_and(|row| queue.time_of_age(row.enqueued, age_ms) <= self.now))
+    }
+}
+
+/// How many queues may do a kind of work in one tick. There is a limit if one item is a large step.
+const fn max_queues_per_tick(kind: WorkKind) -> usize {
+    match kind {
+        WorkKind::Migration => MAX_TICK_MIGRATIONS,
+        WorkKind::Redrive => MAX_TICK_REDRIVES,
+        WorkKind::EndOverrides | WorkKind::RateSlots | WorkKind::ResumeLanes => MAX_TICK_LANE_STEPS,
+        WorkKind::CorrectDelays => 1,
+        WorkKind::Erase => MAX_TICK_ERASES,
+        WorkKind::Events => MAX_TICK_EVENT_ERASES,
+        _ => usize::MAX,
     }
 }
 
 fn delay_items(queue: QueueId, keys: Vec<DelayKey>) -> Vec<DueWork> {
     keys.into_iter().map(|key| DueWork::Delay { queue, key }).collect()
-}
-
-/// Binary search for the last position within `first..end` that matches. `first` must match, and
-/// all matching positions must precede the others. `first_from` finds the first message from a
-/// position on.
-pub(super) fn last_match(
-    (first, mut end): (u64, u64),
-    first_from: impl Fn(u64) -> Option<u64>,
-    matches: impl Fn(u64) -> Result<bool, StoreFailure>,
-) -> Result<u64, StoreFailure> {
-    let mut last = first;
-    while last.saturating_add(1) < end {
-        let middle = last.midpoint(end);
-        match first_from(middle).filter(|seq| *seq < end) {
-            Some(seq) if matches(seq)? => last = seq,
-            _ => end = middle,
-        }
-    }
-    Ok(last)
 }

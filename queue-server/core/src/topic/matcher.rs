@@ -2,7 +2,7 @@
 //! and puts the result into the command. So a costly filter delays no replica, and no restart.
 //!
 //! ```text
-//!  QueueMachine ──copy──> TopicFilters ──compile──> TopicMatcher ──messages──> Matches
+//!  Topics ──copy──> TopicFilters ──compile──> TopicMatcher ──messages──> Matches
 //! ```
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use crate::model::filter::policy::FilterScope;
 use crate::model::filter::{Filter, FilterBudget, FilterInput};
 use crate::model::ids::{QueueId, TopicId};
 use crate::model::topic::Topic;
-use crate::shard::state::QueueMachine;
+use crate::topic::state::Topics;
 
 /// A copy of the filters of a topic's confirmed subscriptions.
 #[derive(Clone, Debug)]
@@ -50,20 +50,12 @@ struct CompiledFilter {
     is_of_guest: bool,
 }
 
-impl QueueMachine {
-    /// The revision of a topic, which rises with each change of its subscriptions.
-    #[must_use]
-    pub fn topic_revision(&self, topic: TopicId) -> Option<u64> {
-        Some(self.topics.by_id.get(&topic)?.definition.revision)
-    }
-
+impl Topics {
     /// The filters of a topic, or `None` if it does not exist.
-    #[must_use]
-    pub fn topic_filters(&self, topic: TopicId) -> Option<TopicFilters> {
-        let Topic { definition, subscriptions } = self.topics.by_id.get(&topic)?;
+    pub(crate) fn filters(&self, topic: TopicId) -> Option<TopicFilters> {
+        let Topic { definition, subscriptions } = self.by_id.get(&topic)?;
         let subscriptions = subscriptions.values().filter_map(|queue| {
-            let subscription =
-                self.topics.subscriptions.get(queue).filter(|it| it.is_confirmed())?;
+            let subscription = self.subscriptions.get(queue).filter(|it| it.is_confirmed())?;
             let attributes = &subscription.attributes;
             Some(SubscriptionFilter {
                 queue: *queue,
@@ -74,6 +66,7 @@ impl QueueMachine {
                 is_of_guest: attributes.guest_team.is_some(),
             })
         });
+
         Some(TopicFilters {
             revision: definition.revision,
             kind: definition.attributes.filter,
@@ -107,7 +100,7 @@ impl TopicFilters {
 }
 
 impl TopicMatcher {
-    /// See [`QueueMachine::topic_revision`].
+    /// See [`crate::QueueMachine::topic_revision`].
     #[must_use]
     pub const fn revision(&self) -> u64 {
         self.revision
@@ -120,8 +113,9 @@ impl TopicMatcher {
         self.find_within(messages, &FilterBudget::new(max_steps), &BTreeMap::new())
     }
 
-    /// As [`Self::find_matches`], but guests can neither delay a publish nor make it fail. Their filters have equal
-    /// shares of [`MAX_GUEST_FILTER_STEPS`]. One that needs more gets the message, so that none is lost.
+    /// As [`Self::find_matches`], but guests can neither delay a publish nor make it fail. Their filters
+    /// have equal shares of [`MAX_GUEST_FILTER_STEPS`]. One that needs more gets the message, so that none
+    /// is lost.
     #[must_use]
     pub fn find_matches_with_own_steps(
         &self,
@@ -154,6 +148,7 @@ impl TopicMatcher {
         if budget.is_exceeded() {
             recipients.clear();
         }
+
         Matches { revision: self.revision, recipients, is_too_costly: budget.is_exceeded() }
     }
 
@@ -168,8 +163,9 @@ impl TopicMatcher {
         let mut inputs: BTreeMap<Option<&str>, FilterInput> = BTreeMap::new();
         let mut queues = Vec::new();
         for CompiledFilter { queue, protocol, filter, .. } in &self.subscriptions {
-            let own_body = message.protocol_bodies.contains_key(*protocol).then_some(*protocol);
-            let input = inputs.entry(own_body).or_insert_with(|| {
+            let has_own_body = message.protocol_bodies.contains_key(*protocol);
+            let body_key = if has_own_body { Some(*protocol) } else { None };
+            let input = inputs.entry(body_key).or_insert_with(|| {
                 FilterInput::new(
                     tags,
                     routing_key,
@@ -178,6 +174,7 @@ impl TopicMatcher {
                     budget,
                 )
             });
+
             let share = of_guests.get(queue);
             if filter.matches(input, share.unwrap_or(budget))
                 || share.is_some_and(FilterBudget::is_exceeded)

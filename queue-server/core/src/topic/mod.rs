@@ -1,7 +1,11 @@
-//! The commands and queries of topics and subscriptions.
+//! Topics and subscriptions.
+//!
+//! [`state::Topics`] stores them, and answers the queries. Their messages are in queues of the shard, so
+//! [`state::TopicCommands`] borrows both to apply a command.
 
-pub(crate) mod admin;
+mod admin;
 pub(crate) mod matcher;
-pub(crate) mod publish;
+mod publish;
 pub(crate) mod read;
+pub(crate) mod state;
 pub(crate) mod subscribe;

@@ -1,21 +1,21 @@
-//! Queries for topics and subscriptions. They are answered from memory, without reading rows. Each
-//! subscription has a queue that buffers its copies of the published messages, and is identified by
-//! the id of that queue.
+//! Queries for topics and subscriptions. They are answered from memory, without reading rows.
 
-use tercet_machine::TimestampMs;
+use tercet_machine::{Count as _, TimestampMs};
 
 use crate::model::address::BlockedReason;
 use crate::model::ids::{QueueId, TopicId};
 use crate::model::queue_kind::QueueKind;
 use crate::model::retry::RetryStrategy;
 use crate::model::secret::EncryptedSecret;
-use crate::model::subscription::NotifyFormat;
-use crate::model::subscription::{DeliveryFailure, SubscriptionAttributes, SubscriptionState};
+use crate::model::subscription::{
+    DeliveryFailure, NotifyFormat, SubscriptionAttributes, SubscriptionState,
+};
 use crate::model::topic::{Topic, TopicAttributes};
 use crate::model::totals::QueueTotals;
 use crate::queue::state::Queue;
-use crate::shard::read::MessageCounts;
-use crate::shard::state::QueueMachine;
+use crate::queue::status::{MessageCounts, QueueStatus};
+use crate::shard::state::Queues;
+use crate::topic::state::Topics;
 
 /// The status of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub struct TopicStatus {
 /// The status of a subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubscriptionStatus {
-    /// The queue that holds its messages.
+    /// The queue that stores its messages.
     pub queue: QueueId,
     /// Its topic.
     pub topic: TopicId,
@@ -100,78 +100,40 @@ pub struct EndpointQueue<'a> {
     pub format: NotifyFormat,
 }
 
-impl QueueMachine {
-    /// The attributes of a topic.
-    #[must_use]
-    pub fn topic_attributes(&self, topic: TopicId) -> Option<&TopicAttributes> {
-        self.topics.by_id.get(&topic).map(|topic| &topic.definition.attributes)
+impl Topics {
+    /// The subscriptions of a topic, sorted by name, each with the queue that stores its messages.
+    pub(crate) fn subscription_names(
+        &self,
+        topic: TopicId,
+    ) -> impl Iterator<Item = (QueueId, &str)> {
+        let subscriptions = self.get(topic).into_iter().flat_map(|topic| &topic.subscriptions);
+        subscriptions.map(|(name, id)| (*id, name.as_str()))
     }
 
     /// The queues that the subscriptions of a topic forward to.
-    pub fn endpoint_queues(&self, topic: TopicId) -> impl Iterator<Item = EndpointQueue<'_>> {
+    pub(crate) fn endpoint_queues<'a>(
+        &'a self,
+        queues: &'a Queues,
+        topic: TopicId,
+    ) -> impl Iterator<Item = EndpointQueue<'a>> {
         self.subscription_names(topic).filter_map(|(subscription, _)| {
             let name = self.endpoint_queue(subscription)?.queue.as_str();
-            let attributes = &self.topics.subscriptions.get(&subscription)?.attributes;
+            let attributes = &self.subscription(subscription)?.attributes;
             Some(EndpointQueue {
                 subscription,
                 name,
-                local: self.queue_id(name),
+                local: queues.id_of(name),
                 is_optional: attributes.strategy == RetryStrategy::DeliveryPolicy,
                 format: attributes.format,
             })
         })
     }
 
-    /// The attributes of the subscription with the queue `queue`.
-    #[must_use]
-    pub fn subscription_attributes(&self, queue: QueueId) -> Option<&SubscriptionAttributes> {
-        self.topics.subscriptions.get(&queue).map(|subscription| &subscription.attributes)
-    }
-
-    /// The id of the topic `name`.
-    #[must_use]
-    pub fn topic_id(&self, name: &str) -> Option<TopicId> {
-        self.topics.names.get(name).copied()
-    }
-
-    /// The queues of all subscriptions, also of removed ones that still have messages.
-    pub fn subscription_queues(&self) -> impl Iterator<Item = QueueId> {
-        self.topics.subscriptions.keys().copied()
-    }
-
-    /// Whether a push to an HTTP subscriber is due or running.
-    #[must_use]
-    pub fn has_pushes(&self) -> bool {
-        let is_running = |queue: &Queue| queue.leases.held_by_consumers() > 0;
-        (!self.row.is_restored && !self.pushable().is_empty())
-            || self.subscription_queues().filter_map(|id| self.live_queue(id)).any(is_running)
-    }
-
-    /// All topics, sorted by name.
-    pub fn topic_names(&self) -> impl Iterator<Item = (TopicId, &str)> {
-        self.topics.names.iter().map(|(name, id)| (*id, name.as_str()))
-    }
-
-    /// The subscriptions of a topic, sorted by name, each with the queue that holds its messages.
-    pub fn subscription_names(&self, topic: TopicId) -> impl Iterator<Item = (QueueId, &str)> {
-        let topic = self.topics.by_id.get(&topic);
-        let subscriptions = topic.into_iter().flat_map(|topic| &topic.subscriptions);
-        subscriptions.map(|(name, id)| (*id, name.as_str()))
-    }
-
-    /// The queue that holds the messages of a subscription.
-    #[must_use]
-    pub fn subscription_queue(&self, topic: TopicId, name: &str) -> Option<QueueId> {
-        self.topics.by_id.get(&topic)?.subscriptions.get(name).copied()
-    }
-
-    /// The status of a topic.
-    #[must_use]
-    pub fn topic_status(&self, id: TopicId) -> Option<TopicStatus> {
-        let topic @ Topic { definition, subscriptions } = self.topics.by_id.get(&id)?;
-        let count = |state| self.subscriptions_of(topic).filter(|it| it.state == state).count();
+    pub(crate) fn status(&self, queues: &Queues, id: TopicId) -> Option<TopicStatus> {
+        let topic @ Topic { definition, subscriptions } = self.get(id)?;
         let waiting =
-            subscriptions.values().filter_map(|queue| self.live_queue(*queue)).map(Queue::count);
+            subscriptions.values().filter_map(|queue| queues.live(*queue)).map(Queue::count);
+
         Some(TopicStatus {
             topic: id,
             name: definition.name.clone(),
@@ -179,23 +141,31 @@ impl QueueMachine {
             created: definition.created,
             modified: definition.modified,
             subscriptions: subscriptions.len(),
-            published: self.live_queue(id.queue())?.counters.totals.sent,
-            pending: count(SubscriptionState::Pending),
-            cancelled: count(SubscriptionState::Cancelled),
-            waiting: waiting.fold(0, u64::saturating_add),
+            published: queues.live(id.queue())?.totals().sent,
+            pending: self.count_in_state(topic, SubscriptionState::Pending),
+            cancelled: self.count_in_state(topic, SubscriptionState::Cancelled),
+            waiting: waiting.fold(0, u64::plus),
         })
     }
 
-    /// The status of the subscription with the queue `queue`. For the time of its oldest waiting
-    /// message, see [`Self::oldest_visible`].
-    #[must_use]
-    pub fn subscription_status(&self, queue: QueueId) -> Option<SubscriptionStatus> {
-        let subscription = self.topics.subscriptions.get(&queue)?;
-        let status = self.status(queue)?;
+    fn count_in_state(&self, topic: &Topic, state: SubscriptionState) -> usize {
+        self.subscriptions_of(topic).filter(|it| it.state == state).count()
+    }
+
+    pub(crate) fn subscription_status(
+        &self,
+        queues: &Queues,
+        id: QueueId,
+    ) -> Option<SubscriptionStatus> {
+        let subscription = self.subscription(id)?;
+        let queue = queues.live(id)?;
+        // The queue of a subscription never migrates, so no messages are arriving.
+        let status = QueueStatus::of(queue, 0);
+
         Some(SubscriptionStatus {
-            queue,
+            queue: id,
             topic: subscription.topic,
-            topic_name: self.live_queue(queue)?.topic_name().to_owned(),
+            topic_name: queue.topic_name().to_owned(),
             max_message_bytes: status.attributes.max_message_bytes,
             name: subscription.name.clone(),
             attributes: subscription.attributes.clone(),
@@ -205,23 +175,31 @@ impl QueueMachine {
             former_secret: subscription.former_secret.clone(),
             counts: status.counts,
             totals: status.totals,
-            failing: self.live_queue(queue).and_then(|queue| queue.counters.failing),
+            failing: queue.delivery_failure(),
             dead_letter_blocked: status.dead_letter_blocked,
         })
     }
 
-    /// The subscriptions with messages that can be pushed now, unless the shard is held after a restore.
-    /// The caller checks that, because the machine learns of a restore only with the first command.
-    #[must_use]
-    pub fn pushable(&self) -> Vec<PushBacklog> {
-        let push_queue = |id: &QueueId| {
-            self.live_queue(*id).filter(|queue| {
-                matches!(queue.kind, QueueKind::Pushed { .. }) && !queue.is_paused_subscription()
-            })
-        };
-        let to_backlog =
-            |queue: &Queue| PushBacklog { queue: queue.id, ready: queue.lanes.visible() };
-        let backlogs = self.topics.subscriptions.keys().filter_map(push_queue).map(to_backlog);
-        backlogs.filter(|backlog| backlog.ready > 0).collect()
+    /// The subscriptions with messages for an HTTP endpoint, except those that are paused.
+    pub(crate) fn pushable(&self, queues: &Queues) -> Vec<PushBacklog> {
+        let mut backlogs = Vec::new();
+        for queue in self.subscription_queues().filter_map(|id| queues.live(id)) {
+            let is_pushed = matches!(queue.kind(), QueueKind::Pushed { .. });
+            let ready = queue.parts().lanes.visible();
+            if is_pushed && !queue.is_paused_subscription() && ready > 0 {
+                backlogs.push(PushBacklog { queue: queue.id(), ready });
+            }
+        }
+        backlogs
+    }
+
+    /// Whether a push to an HTTP subscriber is due or running.
+    pub(crate) fn has_pushes(&self, queues: &Queues) -> bool {
+        if !queues.is_restored() && !self.pushable(queues).is_empty() {
+            return true;
+        }
+
+        let mut live = self.subscription_queues().filter_map(|id| queues.live(id));
+        live.any(|queue| queue.usage().in_flight > 0)
     }
 }

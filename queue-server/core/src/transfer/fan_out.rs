@@ -10,15 +10,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use tercet_machine::{Destination, Layout as _, Rows, ShardId};
+use tercet_machine::{Count as _, Destination, Layout as _, Rows, ShardId};
 
 use crate::commands::due_work::DueWork;
 use crate::commands::outbox_record::{OutboxRecord, TransferRecord};
 use crate::limits::MAX_FAN_OUT_RECORD_BYTES;
 use crate::model::ids::{MessageId, QueueId};
 use crate::model::message::MessageRow;
-use crate::shard::state::QueueMachine;
-use crate::transfer::local::stream_of;
+use crate::shard::state::Queues;
+use crate::transfer::route::stream_of;
 
 /// The bodies that a tick or a record has had so far.
 #[derive(Default)]
@@ -35,25 +35,22 @@ impl SeenBodies {
     }
 }
 
-impl QueueMachine {
-    /// Gives each copy in a tick its body. If the first copy is gone, the others wait for the next tick.
-    pub(crate) fn fill_in_bodies(&self, items: &mut [DueWork], rows: &Rows) {
-        let mut seen = SeenBodies::default();
-        for item in items {
-            let (queue, copies) = match item {
-                DueWork::Forward { queue, seq, body: Some(body), .. } => {
-                    (*queue, vec![(*seq, body)])
-                }
-                DueWork::ForwardBatch { queue, copies } => {
-                    (*queue, copies.iter_mut().map(|(seq, body)| (*seq, body)).collect())
-                }
-                _ => continue,
-            };
+/// Gives each copy in a tick its body. If the first copy is gone, the others wait for the next tick.
+pub(crate) fn fill_in_bodies(queues: &Queues, items: &mut [DueWork], rows: &Rows) {
+    let mut seen = SeenBodies::default();
+    for item in items {
+        let (queue, copies) = match item {
+            DueWork::Forward { queue, seq, body: Some(body), .. } => (*queue, vec![(*seq, body)]),
+            DueWork::ForwardBatch { queue, copies } => {
+                (*queue, copies.iter_mut().map(|(seq, body)| (*seq, body)).collect())
+            }
+            _ => continue,
+        };
 
-            for (seq, body) in copies {
-                if let Some(row) = self.queues.get(&queue).and_then(|it| it.message(seq, rows)) {
-                    seen.fill_in(&row, body);
-                }
+        let Some(queue) = queues.get(queue) else { continue };
+        for (seq, body) in copies {
+            if let Some(row) = queue.message(seq, rows) {
+                seen.fill_in(&row, body);
             }
         }
     }
@@ -77,14 +74,15 @@ impl OutgoingCopies {
 
         let count = self.counts.entry(queue).or_default();
         self.batches.entry(to).or_default().insert((*count, queue), batch);
-        *count = count.saturating_add(1);
+        count.increase(1);
     }
 
+    /// Puts the copies into the outbox, in as few records as their size allows.
     pub(crate) fn post(self, rows: &mut Rows) {
         for (to, batches) in self.batches {
             let mut record = RecordBuilder::default();
             for batch in batches.into_values() {
-                if !record.has_room_for(&batch) {
+                if !record.fits(&batch) {
                     rows.post(to, std::mem::take(&mut record).finish());
                 }
                 record.add(batch);
@@ -103,14 +101,14 @@ pub(super) struct RecordBuilder {
 }
 
 impl RecordBuilder {
-    fn has_room_for(&self, batch: &[TransferRecord]) -> bool {
+    fn fits(&self, batch: &[TransferRecord]) -> bool {
         let sizes = batch.iter().map(|transfer| {
             let is_known = transfer.row.content().is_some_and(|it| self.contents.contains(&it));
             let omitted_bytes = if is_known { transfer.body.len() } else { 0 };
-            bilrost::Message::encoded_len(transfer).saturating_sub(omitted_bytes)
+            bilrost::Message::encoded_len(transfer).minus(omitted_bytes)
         });
-        self.transfers.is_empty()
-            || sizes.fold(self.bytes, usize::saturating_add) <= MAX_FAN_OUT_RECORD_BYTES
+
+        self.transfers.is_empty() || sizes.fold(self.bytes, usize::plus) <= MAX_FAN_OUT_RECORD_BYTES
     }
 
     pub(super) fn add(&mut self, batch: Vec<TransferRecord>) {
@@ -118,7 +116,7 @@ impl RecordBuilder {
             if transfer.row.content().is_some_and(|content| !self.contents.insert(content)) {
                 transfer.body = Bytes::new();
             }
-            self.bytes = self.bytes.saturating_add(bilrost::Message::encoded_len(&transfer));
+            self.bytes.increase(bilrost::Message::encoded_len(&transfer));
             self.transfers.push(transfer);
         }
     }
@@ -129,7 +127,7 @@ impl RecordBuilder {
 }
 
 /// Divides a record by its target queues, and gives each transfer its body.
-pub(crate) fn by_queue(
+pub(super) fn by_queue(
     transfers: Vec<TransferRecord>,
 ) -> impl Iterator<Item = Vec<TransferRecord>> {
     let mut seen = SeenBodies::default();

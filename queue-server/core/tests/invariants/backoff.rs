@@ -46,7 +46,7 @@ fn wait_doubles_up_to_the_longest_and_has_jitter() {
 #[test]
 fn only_a_failure_without_a_delay_of_its_own_backs_off() {
     let backoff = Backoff { min_ms: 5_000, max_ms: 5_000 };
-    let release = |delay_ms, failed| Some(SettleAction::Release { delay_ms, failed });
+    let release = |delay_ms, failed| Some(SettleAction::Nack { delay_ms, failed });
     let table = [
         (release(0, true), Some(5_000)),
         (release(7, true), Some(7)),
@@ -141,7 +141,7 @@ fn dead_letter_does_not_back_off() {
 #[test]
 fn backoff_ends_with_the_retention() {
     let backoff = Backoff { min_ms: 3_600_000, max_ms: 3_600_000 };
-    let release = |delay_ms| Some(SettleAction::Release { delay_ms, failed: true });
+    let release = |delay_ms| Some(SettleAction::Nack { delay_ms, failed: true });
     for (lease_ms, action) in [(100, None), (0, None), (100, release(0)), (100, release(90_000))] {
         let (mut test, queue) =
             TestShard::with_queue(Attributes { backoff, retention_s: 60, ..Attributes::default() });

@@ -118,7 +118,7 @@ fn format_of_commands_is_stable() {
             Command::settle_each(
                 queue,
                 [receipt],
-                SettleAction::Release { delay_ms: 1, failed: true },
+                SettleAction::Nack { delay_ms: 1, failed: true },
             ),
             "4d17040205131201100481fffefefefe060906150404010401",
         ),

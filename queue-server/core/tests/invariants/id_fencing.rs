@@ -128,7 +128,7 @@ fn queue_ids_wrap_around_and_message_ids_do_not_repeat() {
     assert_eq!(second, first, "the id of the dead-letter queue is in use");
     assert_ne!(test.send(second, &[("new", 0)]), [old_id]);
     let lookup = test.machine().find_message(&test.store, old_id).expect("rows can be read");
-    assert!(!lookup.involves(test.machine(), (test.shard, second), old_id, &[]));
+    assert!(!lookup.involves(test.machine(), test.shard, second, old_id, &[]));
     assert_eq!(test.receive_bodies(dead, 9, 1_000), ["old"]);
     assert_eq!(test.receive_bodies(second, 9, 1_000), ["new"]);
 }

@@ -6,7 +6,7 @@ use tercet_queue_core::limits::MAX_BATCH;
 use tercet_queue_core::{
     Attributes, BlockedReason, Command, DeadLetterCount, EventKind, MessageId, NewMessage,
     PeekState, QueueId, RedriveFilter, RedriveOptions, RedriveState, Refusal, Reply, SearchFilter,
-    SettleAction, TopicCommand, TransactionPolicy,
+    SearchQuery, SettleAction, TopicCommand, TransactionPolicy,
 };
 
 use crate::test_shard::{TestShard, in_lane, message, with_dead_letter_queue};
@@ -239,7 +239,7 @@ fn dead_letter_waits_for_a_free_lane() {
         test.run_without_reload(&Command::settle_each(
             queue,
             receipts,
-            SettleAction::Release { delay_ms: 0, failed: true },
+            SettleAction::Nack { delay_ms: 0, failed: true },
         ));
     };
     let tick = |test: &mut TestShard| {
@@ -298,8 +298,13 @@ fn search_filters_by_tenant_and_message_group() {
             group: group.map(str::to_owned),
             ..SearchFilter::default()
         };
-        let found =
-            test.machine().search(&test.store, queue, (PeekState::Visible, &filter), None, 9);
+        let found = test.machine().search(
+            &test.store,
+            queue,
+            SearchQuery { state: PeekState::Visible, filter: &filter },
+            None,
+            9,
+        );
         let found = found.expect("rows can be read").messages;
         let mut bodies: Vec<String> =
             found.iter().map(|peeked| test.body(peeked.message.id)).collect();

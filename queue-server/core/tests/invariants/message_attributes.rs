@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tercet_queue_core::{
     Attributes, Command, DeadLetterCount, Header, MessageAttribute, MessageView, NewMessage,
     PeekState, Publication, QueueId, RedriveFilter, RedriveOptions, Refusal, Reply, SearchFilter,
-    TopicAttributes, TopicCommand, append_attributes,
+    SearchQuery, TopicAttributes, TopicCommand, append_attributes,
 };
 
 use crate::migrations::{REMOTE, run_until_idle, start_migration};
@@ -51,8 +51,13 @@ fn body_search_ignores_attributes() {
     test.run(&Command::Send { queue, messages });
     for (text, expected) in [("apple", 1), ("pear", 0)] {
         let filter = SearchFilter { body_contains: Some(text.into()), ..SearchFilter::default() };
-        let page =
-            test.machine().search(&test.store, queue, (PeekState::Visible, &filter), None, 9);
+        let page = test.machine().search(
+            &test.store,
+            queue,
+            SearchQuery { state: PeekState::Visible, filter: &filter },
+            None,
+            9,
+        );
         assert_eq!(page.expect("rows can be read").messages.len(), expected, "{text}");
     }
 }
@@ -117,8 +122,13 @@ fn search_and_redrive_find_messages_with_all_wanted_attributes() {
             |(name, value): &(&str, &str)| Header { name: (*name).into(), value: (*value).into() };
         let attributes: Vec<_> = wanted.iter().map(header).collect();
         let filter = SearchFilter { attributes: attributes.clone(), ..SearchFilter::default() };
-        let page =
-            test.machine().search(&test.store, queue, (PeekState::Visible, &filter), None, 9);
+        let page = test.machine().search(
+            &test.store,
+            queue,
+            SearchQuery { state: PeekState::Visible, filter: &filter },
+            None,
+            9,
+        );
         assert_eq!(ids(page.expect("rows can be read").messages), expected, "{wanted:?}");
         let filter = RedriveFilter { attributes, ..RedriveFilter::default() };
         let options = RedriveOptions { to: Some(address("target")), filter, ..Default::default() };

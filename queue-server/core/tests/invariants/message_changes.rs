@@ -17,11 +17,11 @@ const DELAY_MS: u64 = 30 * 86_400_000;
 enum State {
     Visible,
     Leased,
-    Released,
+    Nacked,
     Delayed,
 }
 
-const STATES: [State; 4] = [State::Visible, State::Leased, State::Released, State::Delayed];
+const STATES: [State; 4] = [State::Visible, State::Leased, State::Nacked, State::Delayed];
 
 pub(crate) fn remote_address(queue: &str) -> QueueAddress {
     QueueAddress { shard: Some(REMOTE), ..address(queue) }
@@ -42,7 +42,7 @@ pub(crate) fn prepare(
     id: MessageId,
     action: &MessageAction,
 ) -> Option<Command> {
-    let found = test.machine().prepare_change(&test.store, (test.shard, queue), id, action);
+    let found = test.machine().prepare_change(&test.store, test.shard, queue, id, action);
     Some(Command::ChangeMessage { queue, change: found.expect("rows can be read")?.change })
 }
 
@@ -67,9 +67,9 @@ fn one_message(state: State) -> (TestShard, QueueId, MessageId) {
     let new =
         with_mode(UniqueMode::UntilDeleted, NewMessage { delay_ms, ..in_lane("x", (4, "t", "g")) });
     let id = test.send_messages(queue, vec![new])[0];
-    if matches!(state, State::Leased | State::Released) {
+    if matches!(state, State::Leased | State::Nacked) {
         let receipt = test.receive(queue, 1, 60_000)[0].receipt;
-        if state == State::Released {
+        if state == State::Nacked {
             test.release(queue, receipt, 60_000);
         }
     }

@@ -6,7 +6,7 @@ use tercet_machine::TimestampMs;
 use tercet_queue_core::limits::{EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_SEARCH_ROWS};
 use tercet_queue_core::{
     AttributeChanges, Attributes, Command, DeadLetterCount, EventKind, Header, MessageId,
-    NewMessage, PeekState, QueueId, RedriveOptions, Reply, SearchCursor, SearchFilter,
+    NewMessage, PeekState, QueueId, RedriveOptions, Reply, SearchCursor, SearchFilter, SearchQuery,
     SettleAction, TopicCommand, TransactionPolicy,
 };
 
@@ -15,7 +15,7 @@ use crate::test_shard::{SHARD, START, TestShard, message, with_dead_letter_queue
 use crate::topics::address;
 use EventKind::{
     Acked, Arrived, Checked, Committed, DeadLetterBlocked, DeadLettered, Delayed, Expired,
-    Extended, Failed, HalfSent, LeaseEnded, Purged, Received, Released, Rewound, RolledBack, Sent,
+    Extended, Failed, HalfSent, LeaseEnded, Nacked, Purged, Received, Rewound, RolledBack, Sent,
     Visible,
 };
 
@@ -72,7 +72,7 @@ fn trace_contains_every_event_in_order() {
             (queue, Visible, None, 5_000),
             (queue, Received, None, 5_000),
             (queue, Extended, None, 5_000),
-            (queue, Released, None, 5_000),
+            (queue, Nacked, None, 5_000),
             (queue, Visible, None, 6_000),
             (queue, Received, None, 6_000),
             (queue, Failed, None, 6_000),
@@ -243,7 +243,7 @@ fn events_of_a_queue_are_read_by_time_and_page() {
         test.advance_ms(1_000);
     }
     let page = |from, before, next, limit| {
-        let range = (START.plus(from), START.plus(before));
+        let range = START.plus(from)..START.plus(before);
         let page = test
             .machine()
             .events(&test.store, queue, range, next, limit)
@@ -318,7 +318,7 @@ fn only_queues_that_had_the_message_are_involved() {
         let lookup = test.machine().find_message(&test.store, id).expect("rows can be read");
         let events =
             test.machine().message_trace(&test.store, id).expect("rows can be read").events;
-        let involves_queue = |queue| lookup.involves(test.machine(), (SHARD, queue), id, &events);
+        let involves_queue = |queue| lookup.involves(test.machine(), SHARD, queue, id, &events);
         assert_eq!(
             (involves_queue(queue), involves_queue(dead), involves_queue(other)),
             (true, involves_dead, false),
@@ -344,7 +344,7 @@ fn search(
     loop {
         let page = test
             .machine()
-            .search(&test.store, queue, (state, filter), after, 2)
+            .search(&test.store, queue, SearchQuery { state, filter }, after, 2)
             .expect("rows can be read");
         bodies.extend(page.messages.iter().map(|peeked| test.body(peeked.message.id)));
         after = page.next;
@@ -444,8 +444,13 @@ fn one_search_reads_a_limited_number_of_messages() {
     }
     let rare = SearchFilter { min_failed: 1, ..SearchFilter::default() };
     let search_page = |after| {
-        let found =
-            test.machine().search(&test.store, queue, (PeekState::Visible, &rare), after, 9);
+        let found = test.machine().search(
+            &test.store,
+            queue,
+            SearchQuery { state: PeekState::Visible, filter: &rare },
+            after,
+            9,
+        );
         found.expect("rows can be read")
     };
     let first = search_page(None);

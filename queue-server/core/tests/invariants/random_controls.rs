@@ -82,7 +82,7 @@ fn changes() -> impl Strategy<Value = AttributeChanges> {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let release = |delay_ms, failed| SettleAction::Release { delay_ms, failed };
+    let release = |delay_ms, failed| SettleAction::Nack { delay_ms, failed };
     let actions =
         vec![SettleAction::Ack, SettleAction::AckLate, release(0, true), release(500, false)];
     let step = prop_oneof![

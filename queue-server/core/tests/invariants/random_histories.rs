@@ -199,7 +199,7 @@ impl History {
                 let reply = history.run(Command::settle_each(
                     queue,
                     receipts,
-                    SettleAction::Release { delay_ms, failed },
+                    SettleAction::Nack { delay_ms, failed },
                 ));
                 (reply, history.model.release(at, receipt, (delay_ms, failed), now))
             }),

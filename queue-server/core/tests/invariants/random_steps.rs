@@ -188,8 +188,8 @@ pub(crate) fn batch_steps(queue: usize) -> impl Strategy<Value = Vec<Step>> {
         SettleAction::AckLate,
         SettleAction::SetLease(0),
         SettleAction::SetLease(5_000),
-        SettleAction::Release { delay_ms: 0, failed: true },
-        SettleAction::Release { delay_ms: 2_000, failed: false },
+        SettleAction::Nack { delay_ms: 0, failed: true },
+        SettleAction::Nack { delay_ms: 2_000, failed: false },
         SettleAction::Return,
     ]);
     let settled = (0_usize..30, 1_usize..40, action).prop_map(|(last, count, action)| {

@@ -6,7 +6,7 @@ use tercet_machine::{
 };
 use tercet_queue_core::{
     Attributes, Command, DeadLetterCount, Header, MessageId, NewMessage, PeekState, QueueId, Reply,
-    SearchCandidates, SearchFilter, SettleAction, matches_search,
+    SearchCandidates, SearchFilter, SearchQuery, SettleAction, matches_search,
 };
 
 use crate::test_shard::{START, TestShard, message, with_dead_letter_queue};
@@ -129,7 +129,7 @@ fn search_returns_one_page() {
         let found = test.machine().search(
             &test.store,
             queue,
-            (PeekState::Visible, &SearchFilter::default()),
+            SearchQuery { state: PeekState::Visible, filter: &SearchFilter::default() },
             after,
             128,
         );
@@ -152,7 +152,7 @@ impl RowSource for RowsOnly<'_> {
     }
 
     fn body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {
-        Err(StoreFailure(format!("body {} is read", body.0)))
+        Err(StoreFailure::new(format!("body {} is read", body.0)))
     }
 }
 
@@ -162,9 +162,9 @@ fn search_reads_bodies_without_the_state_machine() {
     test.run(&Command::Send { queue, messages: vec![message("one", 0), message("two", 0)] });
     let filter =
         SearchFilter { body_contains: Some(Bytes::from_static(b"tw")), ..SearchFilter::default() };
-    let selection = (PeekState::Visible, &filter);
+    let query = SearchQuery { state: PeekState::Visible, filter: &filter };
     let (rows, mut candidates) = (RowsOnly(&test.store), SearchCandidates::default());
-    let has_more = test.machine().add_candidates(&rows, queue, selection, None, 9, &mut candidates);
+    let has_more = test.machine().add_candidates(&rows, queue, query, None, 9, &mut candidates);
     assert!(!has_more.expect("no body is read"));
     let found = candidates.search(&test.store, &filter, 9);
     assert_eq!(found.expect("bodies can be read").messages.len(), 1);
@@ -180,11 +180,12 @@ fn search_reads_in_steps_and_skips_nothing_if_entries_are_applied_between_them()
     }
     let body_contains = Some(Bytes::from_static(b"needle"));
     let filter = SearchFilter { body_contains, ..SearchFilter::default() };
-    let (selection, mut candidates) = ((PeekState::Visible, &filter), SearchCandidates::default());
+    let query = SearchQuery { state: PeekState::Visible, filter: &filter };
+    let mut candidates = SearchCandidates::default();
     let mut steps = 1;
     while test
         .machine()
-        .add_candidates(&test.store, queue, selection, None, 20, &mut candidates)
+        .add_candidates(&test.store, queue, query, None, 20, &mut candidates)
         .expect("rows can be read")
     {
         steps += 1;
@@ -192,7 +193,7 @@ fn search_reads_in_steps_and_skips_nothing_if_entries_are_applied_between_them()
     }
     assert_eq!(steps, 8, "1,000 rows, at most 128 in a step");
     let first = candidates.search(&test.store, &filter, 20).expect("bodies can be read");
-    let rest = test.machine().search(&test.store, queue, selection, first.next, 20);
+    let rest = test.machine().search(&test.store, queue, query, first.next, 20);
     assert_eq!((first.messages.len(), rest.expect("rows can be read").messages.len()), (10, 1));
 }
 
@@ -205,8 +206,8 @@ fn peek_all(
 ) -> Vec<MessageId> {
     let (mut seen_ids, mut after) = (Vec::new(), None);
     loop {
-        let selection = (PeekState::Visible, &SearchFilter::default());
-        let page = test.machine().search(&test.store, queue, selection, after, 100);
+        let query = SearchQuery { state: PeekState::Visible, filter: &SearchFilter::default() };
+        let page = test.machine().search(&test.store, queue, query, after, 100);
         let page = page.expect("rows can be read");
         seen_ids.extend(page.messages.iter().map(|peeked| peeked.message.id));
         after = page.next;

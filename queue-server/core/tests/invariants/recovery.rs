@@ -50,7 +50,7 @@ fn a_restored_shard_holds_expiry_and_schedules_until_it_is_released() {
     let copy = test.store.clone();
     test.advance_ms(MONTH_MS);
     restore(&mut test, copy);
-    test.run_system(SystemCommand::HoldExpiry { time: test.now });
+    test.run_system(SystemCommand::SuspendExpiry { time: test.now });
     test.send(queue, &[("new", 0)]);
     let topic = create_topic(&mut test, "news", TopicAttributes::default());
     subscribe(&mut test, "news", "web", pushed());
@@ -65,16 +65,16 @@ fn a_restored_shard_holds_expiry_and_schedules_until_it_is_released() {
     };
     assert_eq!(state(&test), (3, 0));
     assert_eq!(
-        test.machine().describe_release(&test.store, test.now).expect("rows can be read"),
+        test.machine().describe_activation(&test.store, test.now).expect("rows can be read"),
         [
             "queue `orders`: 2 of 3 messages would expire",
             "queue `orders`: schedule `nightly` is overdue, and would send at once",
             "subscription `web` of topic `news`: 1 messages would be posted to its endpoint",
         ]
     );
-    test.run_system(SystemCommand::Release {});
+    test.run_system(SystemCommand::Activate {});
     test.tick();
-    assert_eq!((state(&test), test.machine().is_held()), ((1, 1), false));
+    assert_eq!((state(&test), test.machine().is_expiry_suspended()), ((1, 1), false));
 }
 
 fn send_to_group(test: &mut TestShard, queue: QueueId) -> (u64, u64) {

@@ -28,7 +28,7 @@ pub(crate) enum State {
         receipt: DeliveryNumber,
         until: TimestampMs,
     },
-    /// Released with a delay.
+    /// Nacked with a delay.
     Parked {
         until: TimestampMs,
     },
@@ -609,7 +609,7 @@ impl Model {
                 SettleAction::Ack | SettleAction::AckLate => self.ack(at, &[receipt], now),
                 SettleAction::SetLease(0) => self.release(at, receipt, (0, false), now),
                 SettleAction::SetLease(lease_ms) => self.extend(at, receipt, lease_ms, now),
-                SettleAction::Release { delay_ms, failed } => {
+                SettleAction::Nack { delay_ms, failed } => {
                     self.release(at, receipt, (delay_ms, failed), now)
                 }
                 SettleAction::Return => self.return_undelivered(at, receipt, now),
@@ -640,7 +640,7 @@ impl Model {
             message.state = State::Visible;
 
             let queue = queue.id;
-            self.log(queue, id, &[EventKind::Released]);
+            self.log(queue, id, &[EventKind::Nacked]);
             if state != State::Visible {
                 self.log(queue, id, &[EventKind::Visible]);
             }
@@ -831,7 +831,7 @@ impl Model {
         let message = queue.messages[at].clone();
         let is_exhausted =
             queue.has_exhausted_attempts(&message.attempts) && !queue.counts_receives();
-        let kind = if failed { EventKind::Failed } else { EventKind::Released };
+        let kind = if failed { EventKind::Failed } else { EventKind::Nacked };
         let next_event = if message.is_expired {
             queue.drop_at(at);
             Some(EventKind::Expired)
@@ -876,7 +876,7 @@ impl Model {
         }
         let next_event = if is_expired { EventKind::Expired } else { EventKind::Visible };
         let queue = queue.id;
-        self.log(queue, id, &[EventKind::Released, next_event]);
+        self.log(queue, id, &[EventKind::Nacked, next_event]);
         Reply::Settled { results: vec![None] }
     }
 

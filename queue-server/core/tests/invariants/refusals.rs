@@ -284,7 +284,7 @@ fn receipt_refusals_are_checked_in_order() {
         Command::settle_each(
             queue,
             vec![receipt; count],
-            SettleAction::Release { delay_ms, failed: true },
+            SettleAction::Nack { delay_ms, failed: true },
         )
     };
     let return_undelivered =

@@ -26,7 +26,7 @@ pub(crate) fn schedule(name: &str) -> Schedule {
         next: Some(START.plus(PERIOD_MS)),
         last: None,
         revision: 0,
-        is_held: false,
+        is_suspended: false,
         skips_next: false,
         is_paused: false,
         sealed_size: None,

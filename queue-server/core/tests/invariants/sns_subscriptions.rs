@@ -157,7 +157,7 @@ fn removed_subscription_ends_after_a_minute_of_new_failures() {
     unsubscribe(&mut test, "news", "web");
     test.tick();
     assert_eq!(test.machine().pushable().len(), 1, "an earlier failure does not count");
-    settle_push(&mut test, copies, SettleAction::Release { delay_ms: 0, failed: true });
+    settle_push(&mut test, copies, SettleAction::Nack { delay_ms: 0, failed: true });
     for (wait_ms, exists) in [(REMOVED_SUBSCRIPTION_FAILURE_MS - 1, true), (1, false)] {
         test.advance_ms(wait_ms);
         test.tick();
@@ -277,7 +277,7 @@ fn delay_of_a_queue_applies_on_every_way_into_it() {
                     let options = RedriveOptions { to: Some(to), ..RedriveOptions::default() };
                     local.run_topic(TopicCommand::Redrive { queue, options });
                 }
-                _ => settle_push(local, queue, SettleAction::Release { delay_ms: 0, failed: true }),
+                _ => settle_push(local, queue, SettleAction::Nack { delay_ms: 0, failed: true }),
             }
             run_until_idle(local, remote);
             let test = &mut shards[at];
@@ -299,7 +299,7 @@ fn redrive_does_not_take_a_topic_for_the_origin_with_its_id_and_name() {
     let dead = test.create("dead", Attributes::default());
     let queue = test.create("orders", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
     test.send(queue, &[("a", 0)]);
-    settle_push(&mut test, queue, SettleAction::Release { delay_ms: 0, failed: true });
+    settle_push(&mut test, queue, SettleAction::Nack { delay_ms: 0, failed: true });
     test.tick();
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
     test.change_number(&[0x10], &[1], |_| dead.0.into());

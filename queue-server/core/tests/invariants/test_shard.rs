@@ -15,7 +15,8 @@ use tercet_queue_core::limits::MAX_FILTER_STEPS;
 use tercet_queue_core::{
     AttributeChanges, Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber,
     LeasedMessage, Matches, MessageCounts, MessageId, MessageView, NewMessage, PeekState, QueueId,
-    QueueMachine, QueueStatus, Refusal, Reply, SearchFilter, SettleAction, TopicCommand,
+    QueueMachine, QueueStatus, Refusal, Reply, SearchFilter, SearchQuery, SettleAction,
+    TopicCommand,
 };
 
 /// The id of the shard in which a test runs, unless it creates further shards.
@@ -254,7 +255,7 @@ impl TestShard {
         self.run(&Command::settle_each(
             queue,
             [receipt],
-            SettleAction::Release { delay_ms, failed: false },
+            SettleAction::Nack { delay_ms, failed: false },
         ))
     }
 
@@ -267,7 +268,7 @@ impl TestShard {
         self.run(&Command::settle_each(
             queue,
             [receipt],
-            SettleAction::Release { delay_ms, failed: true },
+            SettleAction::Nack { delay_ms, failed: true },
         ))
     }
 
@@ -279,8 +280,8 @@ impl TestShard {
     pub(crate) fn peek(&self, queue: QueueId, state: PeekState) -> Vec<MessageView> {
         let (mut messages, mut after) = (Vec::new(), None);
         loop {
-            let selection = (state, &SearchFilter::default());
-            let page = self.machine().search(&self.store, queue, selection, after, 2);
+            let query = SearchQuery { state, filter: &SearchFilter::default() };
+            let page = self.machine().search(&self.store, queue, query, after, 2);
             let page = page.expect("rows in memory can be read");
             messages.extend(page.messages);
             after = page.next;

@@ -14,7 +14,7 @@ const JUMP_MS: u64 = 30 * DAY_MS;
 
 fn jump(test: &mut TestShard) {
     test.advance_ms(JUMP_MS);
-    test.run_system(SystemCommand::HoldExpiry { time: test.now });
+    test.run_system(SystemCommand::SuspendExpiry { time: test.now });
     test.tick();
 }
 
@@ -50,9 +50,9 @@ fn old_messages_expire_only_when_the_time_is_accepted() {
         [Attributes::default(), with_dead_letter_queue("dead", DeadLetterCount::Age, 3_600)]
     {
         let (mut test, queue) = after_jump(attributes);
-        assert_eq!((test.counts(queue), test.machine().is_held()), ((2, 0, 0), true));
+        assert_eq!((test.counts(queue), test.machine().is_expiry_suspended()), ((2, 0, 0), true));
         accept(&mut test);
-        assert_eq!((test.counts(queue), test.machine().is_held()), ((0, 0, 0), false));
+        assert_eq!((test.counts(queue), test.machine().is_expiry_suspended()), ((0, 0, 0), false));
     }
 }
 
@@ -60,7 +60,7 @@ fn old_messages_expire_only_when_the_time_is_accepted() {
 fn old_messages_stay_when_the_time_is_set_back() {
     let (mut test, queue) = after_jump(Attributes::default());
     set_back(&mut test);
-    assert_eq!((test.counts(queue), test.machine().is_held()), ((2, 0, 0), false));
+    assert_eq!((test.counts(queue), test.machine().is_expiry_suspended()), ((2, 0, 0), false));
     assert_eq!(test.host.now(), test.now);
 }
 
@@ -70,7 +70,7 @@ fn a_hold_ends_with_its_last_message_and_spares_no_later_one() {
     let receipts: Vec<_> = test.receive(queue, 2, 1_000).iter().map(|it| it.receipt).collect();
     test.ack(queue, &receipts);
     test.send(queue, &[("c", 0)]);
-    assert!(!test.machine().is_held());
+    assert!(!test.machine().is_expiry_suspended());
     test.advance_ms(5 * DAY_MS);
     test.tick();
     assert_eq!(test.counts(queue), (0, 0, 0));
@@ -136,7 +136,7 @@ fn an_overdue_schedule_waits_for_the_operator() {
     let (mut test, queue) = TestShard::with_queue(Attributes::default());
     put(&mut test, queue, schedule("s"));
     jump(&mut test);
-    assert_eq!((due_schedules(&test), test.machine().is_held()), (0, true));
+    assert_eq!((due_schedules(&test), test.machine().is_expiry_suspended()), (0, true));
     let run = Command::RunSchedule { queue, run: next_run(&test, queue) };
     assert!(matches!(test.run(&run), Reply::Refused(_)));
     accept(&mut test);

@@ -26,7 +26,7 @@ fn fail(test: &mut TestShard, queue: QueueId, batches: u64, delay_ms: u64) {
             panic!("unexpected reply {reply:?}")
         };
         let receipts = deliveries.iter().map(|delivery| delivery.receipt);
-        let release = SettleAction::Release { delay_ms, failed: true };
+        let release = SettleAction::Nack { delay_ms, failed: true };
         test.run_without_reload(&Command::settle_each(queue, receipts, release));
     }
 }

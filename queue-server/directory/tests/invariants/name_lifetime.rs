@@ -663,7 +663,7 @@ fn schedule_without_runs() -> Schedule {
         next: None,
         last: None,
         revision: 0,
-        is_held: false,
+        is_suspended: false,
         skips_next: false,
         is_paused: false,
         sealed_size: None,

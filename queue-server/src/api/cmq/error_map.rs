@@ -7,8 +7,6 @@ use crate::service::{KeyError, OVERLOADED, ServiceError, ServiceRefusal, Throttl
 
 /// CMQ has separate codes for queues and topics, so `kind` is what the failed call refers to.
 pub(crate) fn error_of(error: &ServiceError, kind: NameKind) -> CmqError {
-    let by_kind =
-        |for_queue: CmqCode, for_topic| if kind == NameKind::Queue { for_queue } else { for_topic };
     match error {
         // CMQ has no other code for "not applied, try again".
         ServiceError::RateLimited { .. }
@@ -19,12 +17,14 @@ pub(crate) fn error_of(error: &ServiceError, kind: NameKind) -> CmqError {
             tracing::debug!(%error, "the outcome of a call is unknown");
             codes::UNKNOWN.into()
         }
-        ServiceError::Refused { .. } if error.is(ServiceRefusal::QueueNotFound) => {
-            by_kind(codes::QUEUE_MISSING, codes::TOPIC_MISSING).into()
-        }
-        ServiceError::Refused { .. } if error.is(ServiceRefusal::DirectoryFull) => {
-            by_kind(codes::TOO_MANY_QUEUES, codes::TOO_MANY_TOPICS).into()
-        }
+        ServiceError::Refused { .. } if error.is(ServiceRefusal::QueueNotFound) => match kind {
+            NameKind::Queue => codes::QUEUE_MISSING.into(),
+            NameKind::Topic => codes::TOPIC_MISSING.into(),
+        },
+        ServiceError::Refused { .. } if error.is(ServiceRefusal::DirectoryFull) => match kind {
+            NameKind::Queue => codes::TOO_MANY_QUEUES.into(),
+            NameKind::Topic => codes::TOO_MANY_TOPICS.into(),
+        },
         ServiceError::Refused { .. } if error.is(ServiceRefusal::KeyWrong) => {
             codes::SIGNATURE.into()
         }
@@ -67,12 +67,13 @@ pub(crate) fn authentication_error(error: KeyError) -> CmqError {
 
 /// The error for one item of a batch. The refusal number 0 means success.
 pub(super) fn item_error(number: u32) -> Option<CmqError> {
-    (number != 0).then(|| refusal_error(number))
+    if number == 0 { None } else { Some(refusal_error(number)) }
 }
 
 fn refusal_error(number: u32) -> CmqError {
     let refusal = Refusal::ALL.iter().find(|known| u32::from(known.number()) == number);
     let Some(refusal) = refusal else { return codes::REQUEST.into() };
+
     match refusal {
         Refusal::CountOutOfRange => codes::BATCH_SIZE.about("batch"),
         Refusal::NameInvalid => codes::QUEUE_NAME.into(),

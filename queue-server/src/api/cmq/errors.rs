@@ -50,11 +50,6 @@ impl From<CmqCode> for CmqError {
 }
 
 impl CmqError {
-    /// Fails with `error` unless `condition` holds.
-    pub(crate) fn ensure(condition: bool, error: impl Into<Self>) -> CmqResult<()> {
-        if condition { Ok(()) } else { Err(error.into()) }
-    }
-
     /// The text as clients get it: `(module)text`.
     pub(crate) fn message(&self) -> String {
         format!("({}){}", self.module, self.text)

@@ -1,7 +1,7 @@
 //! The limits of CMQ's protocols.
 //!
 //! Source: CMQ documentation 406/5832 to 5841, 7405, 7411, 7414, 8128, 5903;
-//! `docs/decisions/cmq-protocol.md` for the limits that are specific to this server.
+//! `docs/decisions/protocols.md` for the limits that are specific to this server.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 pub(crate) const MAX_BATCH: usize = 16;
 /// Bytes of the bodies of one batch. Exceeding it is CMQ's error 10300.
 pub(crate) const MAX_BATCH_BYTES: usize = 1_048_576;
-/// Bytes of one request, decoded: 1 MB of bodies, and room for the other parameters. Exceeding it
+/// Bytes of one request, decoded: 1 MB of bodies, plus the other parameters. Exceeding it
 /// is CMQ's error 10420.
 pub(crate) const MAX_REQUEST_BYTES: usize = MAX_BATCH_BYTES + 64 * 1024;
 /// Bytes of one request, encoded: percent-encoding may triple them.
@@ -22,7 +22,7 @@ pub(crate) const MAX_PARAM_NAME_BYTES: usize = 128;
 
 /// Characters of the name of a new queue, topic or subscription.
 pub(crate) const MAX_NAME_CHARS: usize = 64;
-/// `maxMsgHeapNum`: how many messages a queue may hold.
+/// `maxMsgHeapNum`: how many messages a queue may store.
 pub(crate) const HEAP_MESSAGES: RangeInclusive<u64> = 1_000_000..=1_000_000_000;
 /// `visibilityTimeout`, seconds.
 pub(crate) const VISIBILITY_S: RangeInclusive<u64> = 1..=43_200;

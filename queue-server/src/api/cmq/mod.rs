@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{NameKind, Refusal, is_queue_name};
+use tercet_telemetry::FailedCall;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -66,6 +67,13 @@ pub(crate) struct ReceiveParams {
     pub(crate) lease_s: Option<u32>,
 }
 
+/// A producer's decision about one half message.
+pub(crate) struct Decision {
+    pub(crate) id: u64,
+    /// Otherwise the message is rolled back.
+    pub(crate) is_commit: bool,
+}
+
 /// A half message for which the producer's decision must now be requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DueTransactionCheck {
@@ -97,19 +105,20 @@ impl Cmq {
         kind: NameKind,
         operation: O,
     ) -> CmqResult<O::Reply> {
-        let reply = timeout(RESPONSE_TIMEOUT, self.service.call(caller, operation)).await;
-        if let Err(cause) = &reply {
-            let id = caller.origin.request_id;
-            tercet_telemetry::FailedCall {
-                id,
-                operation: O::NAME,
-                queue: None,
-                cause,
-                is_fault: true,
+        match timeout(RESPONSE_TIMEOUT, self.service.call(caller, operation)).await {
+            Ok(reply) => reply.map_err(|error| error_of(&error, kind)),
+            Err(elapsed) => {
+                let call = FailedCall {
+                    id: caller.origin.request_id,
+                    operation: O::NAME,
+                    queue: None,
+                    cause: &elapsed,
+                    is_fault: true,
+                };
+                call.log();
+                Err(codes::UNKNOWN.into())
             }
-            .log();
         }
-        reply.map_err(|_| codes::UNKNOWN)?.map_err(|error| error_of(&error, kind))
     }
 
     /// The exact name of the queue or topic that a call refers to. CMQ ignores the case of names
@@ -148,14 +157,19 @@ impl Cmq {
     ) -> CmqResult<Vec<u64>> {
         let OutgoingMessages { queue, bodies, delay_s, is_half, first_check_s } = messages;
         check_queue_name(&queue)?;
-        let message = |body| NewMessage {
-            body,
-            delay_ms: (delay_s > 0).then(|| u64::from(delay_s) * 1_000),
-            half: is_half,
-            first_check_s,
-            ..NewMessage::default()
-        };
-        let messages = bodies.into_iter().map(message).collect();
+
+        let delay_ms = if delay_s > 0 { Some(u64::from(delay_s) * 1_000) } else { None };
+        let messages = bodies
+            .into_iter()
+            .map(|body| NewMessage {
+                body,
+                delay_ms,
+                half: is_half,
+                first_check_s,
+                ..NewMessage::default()
+            })
+            .collect();
+
         let idempotency_key = idempotency_key.to_owned();
         let call = SendRequest { request: None, queue, messages, idempotency_key };
         Ok(self.call(caller, NameKind::Queue, call).await?.ids)
@@ -166,19 +180,21 @@ impl Cmq {
     pub(crate) async fn receive(
         &self,
         caller: &Caller,
-        ReceiveParams { queue, count, wait_s, lease_s }: ReceiveParams,
+        params: ReceiveParams,
         client: DisconnectSignal,
     ) -> CmqResult<Vec<Message>> {
+        let ReceiveParams { queue, count, wait_s, lease_s } = params;
         check_queue_name(&queue)?;
-        let millis = |seconds: u64| u32::try_from(seconds * 1_000).unwrap_or(u32::MAX);
+
         let call = ReceiveRequest {
             queue,
             max_messages: u32::try_from(count).unwrap_or(u32::MAX),
-            wait_ms: wait_s.map(millis),
+            wait_ms: wait_s.map(|seconds| u32::try_from(seconds * 1_000).unwrap_or(u32::MAX)),
             lease_ms: lease_s.map(|seconds| u64::from(seconds) * 1_000),
             ..ReceiveRequest::default()
         };
         let time_limit = Duration::from_secs(wait_s.unwrap_or(MAX_POLL_S)) + RESPONSE_TIMEOUT;
+
         tokio::select! {
             biased;
             received = self.service.call(caller, call) => match received {
@@ -200,7 +216,7 @@ impl Cmq {
     ) -> CmqResult<Vec<Option<CmqError>>> {
         check_queue_name(queue)?;
 
-        // The handle of CMQ is one number, and ends with the visibility timeout. Source: 406/5841.
+        // A handle of CMQ is only the delivery number, and expires with the visibility timeout. Source: 406/5841.
         let settlements = handles
             .iter()
             .map(|&delivery_number| Settlement {
@@ -209,6 +225,7 @@ impl Cmq {
                 lease_ms: None,
             })
             .collect();
+
         let call = SettleRequest { request: None, queue: queue.to_owned(), settlements };
         let results = self.call(caller, NameKind::Queue, call).await?.results;
         Ok(results.into_iter().map(|result| item_error(result.refusal)).collect())
@@ -222,13 +239,16 @@ impl Cmq {
         idempotency_key: &str,
     ) -> CmqResult<Vec<u64>> {
         let TopicMessages { topic, bodies, tags, routing_key } = messages;
-        let message = |body| NewPublication {
-            body,
-            tags: tags.clone(),
-            routing_key: routing_key.clone(),
-            ..NewPublication::default()
-        };
-        let messages = bodies.into_iter().map(message).collect();
+        let messages = bodies
+            .into_iter()
+            .map(|body| NewPublication {
+                body,
+                tags: tags.clone(),
+                routing_key: routing_key.clone(),
+                ..NewPublication::default()
+            })
+            .collect();
+
         let idempotency_key = idempotency_key.to_owned();
         let call = PublishRequest {
             request: None,
@@ -240,35 +260,37 @@ impl Cmq {
         Ok(self.call(caller, NameKind::Topic, call).await?.ids)
     }
 
-    /// Commits half messages or rolls them back. A decision is a message id with `true` for a
-    /// commit. Returns one entry for each decision: its error, or `None` on success.
+    /// Commits half messages or rolls them back. Returns one entry for each decision: its error, or `None` on
+    /// success.
     pub(crate) async fn confirm(
         &self,
         caller: &Caller,
         queue: &str,
-        decisions: &[(u64, bool)],
+        decisions: &[Decision],
     ) -> CmqResult<Vec<Option<CmqError>>> {
         check_queue_name(queue)?;
+
+        // The service takes commits and rollbacks in separate calls.
         let mut results = vec![None; decisions.len()];
         let mut is_changed = false;
         for commit in [true, false] {
-            let positions: Vec<usize> = decisions
+            let (positions, ids): (Vec<usize>, Vec<u64>) = decisions
                 .iter()
                 .enumerate()
-                .filter(|(_, (_, is_commit))| *is_commit == commit)
-                .map(|(position, _)| position)
-                .collect();
-            let id = |position: &usize| decisions.get(*position).map(|(id, _)| *id);
-            let ids: Vec<u64> = positions.iter().filter_map(id).collect();
+                .filter(|(_, decision)| decision.is_commit == commit)
+                .map(|(position, decision)| (position, decision.id))
+                .unzip();
             if ids.is_empty() {
                 continue;
             }
+
             let call = ConfirmHalfRequest { request: None, queue: queue.to_owned(), ids, commit };
             let reply = self.call(caller, NameKind::Queue, call).await;
             // If some commits have already been applied, report `UNKNOWN`. Any other error would
             // imply that nothing changed.
             let reply =
                 reply.map_err(|error| if is_changed { codes::UNKNOWN.into() } else { error })?;
+
             for (position, result) in positions.into_iter().zip(reply.results) {
                 is_changed |= result.refusal == 0;
                 if let Some(slot) = results.get_mut(position) {
@@ -293,8 +315,10 @@ impl Cmq {
             let exact_name = self.exact_name(NameKind::Queue, queue).await;
             exact_names.push(exact_name.unwrap_or_else(|_| queue.clone()));
         }
+
         loop {
-            let (mut checks, mut last_error) = (Vec::new(), None);
+            let mut checks = Vec::new();
+            let mut last_error = None;
             for (queue, exact_name) in queues.iter().zip(&exact_names) {
                 let call = TakeTransactionChecksRequest {
                     queue: exact_name.clone(),
@@ -303,11 +327,10 @@ impl Cmq {
                 };
                 match timeout(RESPONSE_TIMEOUT, self.service.call(caller, call)).await {
                     Ok(Ok(reply)) => {
-                        let to_check = |message: &Message| DueTransactionCheck {
+                        checks.extend(reply.messages.iter().map(|message| DueTransactionCheck {
                             queue: queue.clone(),
                             id: message.id,
-                        };
-                        checks.extend(reply.messages.iter().map(to_check));
+                        }));
                     }
                     Ok(Err(error)) if is_not_transactional(&error) => {}
                     // Do not return yet. The service has already recorded the checks of the other
@@ -316,11 +339,15 @@ impl Cmq {
                     Err(_) => last_error = Some(codes::UNKNOWN.into()),
                 }
             }
-            if let Some(error) = last_error.filter(|_| checks.is_empty()) {
+
+            if !checks.is_empty() {
+                return Ok(checks);
+            }
+            if let Some(error) = last_error {
                 return Err(error);
             }
-            if !checks.is_empty() || Instant::now() >= deadline {
-                return Ok(checks);
+            if Instant::now() >= deadline {
+                return Ok(Vec::new());
             }
             sleep(CHECK_POLL_INTERVAL).await;
         }
@@ -332,29 +359,44 @@ fn is_not_transactional(error: &ServiceError) -> bool {
 }
 
 pub(crate) fn check_queue_name(name: &str) -> CmqResult<()> {
-    CmqError::ensure(is_queue_name(name), codes::QUEUE_NAME)
+    if is_queue_name(name) { Ok(()) } else { Err(codes::QUEUE_NAME.into()) }
 }
 
 /// Fails if a body is empty, or if the total size of the bodies is too large.
 pub(crate) fn check_bodies(bodies: &[Bytes]) -> CmqResult<()> {
-    CmqError::ensure(bodies.iter().all(|body| !body.is_empty()), codes::BODY_EMPTY)?;
+    if bodies.iter().any(Bytes::is_empty) {
+        return Err(codes::BODY_EMPTY.into());
+    }
+
     let bytes: usize = bodies.iter().map(Bytes::len).sum();
-    let too_large = if bodies.len() == 1 { codes::MESSAGE_SIZE } else { codes::BATCH_BYTES };
-    CmqError::ensure(bytes <= MAX_BATCH_BYTES, too_large)
+    if bytes > MAX_BATCH_BYTES {
+        let code = if bodies.len() == 1 { codes::MESSAGE_SIZE } else { codes::BATCH_BYTES };
+        return Err(code.into());
+    }
+    Ok(())
 }
 
 /// Checks the number and the length of tags. `too_many` is the error for too many tags, and
 /// `parameter` is named in the error for a long one.
 pub(crate) fn check_tags(tags: &[String], too_many: CmqCode, parameter: &str) -> CmqResult<()> {
-    CmqError::ensure(tags.len() <= MAX_TAGS, too_many)?;
-    let are_short = tags.iter().all(|tag| tag.chars().count() <= MAX_TAG_CHARS);
-    CmqError::ensure(are_short, codes::OUT_OF_RANGE.about(parameter))
+    if tags.len() > MAX_TAGS {
+        return Err(too_many.into());
+    }
+    if tags.iter().any(|tag| tag.chars().count() > MAX_TAG_CHARS) {
+        return Err(codes::OUT_OF_RANGE.about(parameter));
+    }
+    Ok(())
 }
 
 /// Checks a routing key or a binding key. `parameter` is named in the error for a long key.
 pub(crate) fn check_routing_key(key: &str, parameter: &str) -> CmqResult<()> {
-    CmqError::ensure(key.len() <= MAX_ROUTING_KEY_BYTES, codes::OUT_OF_RANGE.about(parameter))?;
-    CmqError::ensure(key.matches('.').count() <= MAX_ROUTING_KEY_DOTS, codes::TOO_MANY_DOTS)
+    if key.len() > MAX_ROUTING_KEY_BYTES {
+        return Err(codes::OUT_OF_RANGE.about(parameter));
+    }
+    if key.matches('.').count() > MAX_ROUTING_KEY_DOTS {
+        return Err(codes::TOO_MANY_DOTS.into());
+    }
+    Ok(())
 }
 
 /// Whether CMQ may create something with this name: at most 64 letters, digits, `-` and `_`, a

@@ -138,13 +138,14 @@ impl Action {
                 *value = cmq.exact_name(kind, value).await?;
             }
         }
+
         self.authorize(caller, &Params::new(&pairs))?;
         if self.resource_param == "topicName" && self.permission != Permission::Send {
             match_subscription(cmq, caller, &mut pairs).await?;
         }
-        ActionCall { params: Params::new(&pairs), cmq, caller, idempotency_key, client }
-            .run(self)
-            .await
+
+        let call = ActionCall { params: Params::new(&pairs), cmq, caller, idempotency_key, client };
+        call.run(self).await
     }
 
     /// Checks the permission before the other parameters are read. The TCP SDK requests a route
@@ -153,11 +154,15 @@ impl Action {
         if self.resource_param.is_empty() {
             return Ok(());
         }
+
         let mut needed = vec![(self.permission, params.required(self.resource_param)?)];
         // A target queue needs the send permission; a URL needs none.
-        let target = self.target_param().and_then(|name| params.text(name));
-        let target = target.filter(|target| !target.contains("://"));
-        needed.extend(target.map(|target| (Permission::Send, target)));
+        if let Some(target) = self.target_param().and_then(|name| params.text(name))
+            && !target.contains("://")
+        {
+            needed.push((Permission::Send, target));
+        }
+
         let authorized = caller.authorize(self.name, &RequiredPermission::All(needed));
         authorized.map_err(|error| error_of(&error, NameKind::Queue))
     }
@@ -182,6 +187,7 @@ fn value_mut<'a>(pairs: &'a mut [Parameter], name: &str) -> Option<&'a mut Strin
 async fn match_subscription(cmq: &Cmq, caller: &Caller, pairs: &mut [Parameter]) -> CmqResult<()> {
     let topic = Params::new(pairs).required("topicName")?.to_owned();
     let Some(name) = value_mut(pairs, "subscriptionName") else { return Ok(()) };
+
     let limit = u32::try_from(MAX_SUBSCRIPTIONS_PER_TOPIC).unwrap_or(u32::MAX);
     let call =
         ListSubscriptionsRequest { topic, search: name.clone(), after: String::new(), limit };

@@ -7,9 +7,7 @@ use std::collections::BTreeSet;
 
 use percent_encoding::percent_decode;
 
-use crate::api::cmq::{
-    CmqError, CmqResult, MAX_PARAM_NAME_BYTES, MAX_PARAMS, MAX_REQUEST_BYTES, codes,
-};
+use crate::api::cmq::{CmqResult, MAX_PARAM_NAME_BYTES, MAX_PARAMS, MAX_REQUEST_BYTES, codes};
 
 /// A parameter's decoded name and value.
 pub(super) type Parameter = (String, String);
@@ -17,25 +15,42 @@ pub(super) type Parameter = (String, String);
 /// Errors: the parameters are not UTF-8, are too large or too many, or a name is repeated.
 pub(super) fn parse(query: &[u8], body: &[u8]) -> CmqResult<Vec<Parameter>> {
     let mut pairs = Vec::new();
-    let mut bytes = 0_usize;
+    let mut bytes = 0;
     let parts = query.split(|byte| *byte == b'&').chain(body.split(|byte| *byte == b'&'));
     for part in parts.filter(|part| !part.is_empty()) {
-        let separator = part.iter().position(|byte| *byte == b'=').unwrap_or(part.len());
-        let (name, value) = part.split_at(separator);
-        let name = decode(name).ok_or_else(|| codes::UNREADABLE.about("request"))?;
-        CmqError::ensure(name.len() <= MAX_PARAM_NAME_BYTES, codes::UNREADABLE.about("request"))?;
-        let value = decode(value.strip_prefix(b"=").unwrap_or(value))
-            .ok_or_else(|| codes::UNREADABLE.about(&name))?;
-        bytes = bytes.saturating_add(name.len()).saturating_add(value.len());
-        CmqError::ensure(bytes <= MAX_REQUEST_BYTES, codes::UNREADABLE.about(&name))?;
+        let (name, value) = parse_parameter(part)?;
+
+        bytes += name.len() + value.len();
+        if bytes > MAX_REQUEST_BYTES {
+            return Err(codes::UNREADABLE.about(&name));
+        }
+        if pairs.len() == MAX_PARAMS {
+            return Err(codes::UNREADABLE.about("request"));
+        }
         pairs.push((name, value));
-        CmqError::ensure(pairs.len() <= MAX_PARAMS, codes::UNREADABLE.about("request"))?;
     }
+
     let mut names = BTreeSet::new();
-    match pairs.iter().find(|(name, _)| !names.insert(name.as_str())) {
-        Some((name, _)) => Err(codes::NOT_REPEATABLE.about(name)),
-        None => Ok(pairs),
+    for (name, _) in &pairs {
+        if !names.insert(name.as_str()) {
+            return Err(codes::NOT_REPEATABLE.about(name));
+        }
     }
+    Ok(pairs)
+}
+
+/// Parses `name=value`. Without `=` the value is empty.
+fn parse_parameter(part: &[u8]) -> CmqResult<Parameter> {
+    let separator = part.iter().position(|byte| *byte == b'=').unwrap_or(part.len());
+    let (name, value) = part.split_at(separator);
+
+    let name = match decode(name) {
+        Some(name) if name.len() <= MAX_PARAM_NAME_BYTES => name,
+        _ => return Err(codes::UNREADABLE.about("request")),
+    };
+    let value = decode(value.strip_prefix(b"=").unwrap_or(value))
+        .ok_or_else(|| codes::UNREADABLE.about(&name))?;
+    Ok((name, value))
 }
 
 /// Decodes percent escapes, and `+` as a space. Returns `None` if the result is not UTF-8.
@@ -51,6 +66,7 @@ fn decode(bytes: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::cmq::CmqError;
 
     /// Query, body, parameters.
     type Row<'a> = (&'a [u8], &'a [u8], &'a [(&'a str, &'a str)]);

@@ -11,7 +11,7 @@ use tercet_queue_core::NameKind;
 use super::actions::ActionCall;
 use super::responses::{self, Fields};
 use crate::api::cmq::{
-    CmqCode, CmqError, CmqResult, MAX_BATCH, MAX_DELAY_S, MAX_POLL_S, OutgoingMessages,
+    CmqCode, CmqError, CmqResult, Decision, MAX_BATCH, MAX_DELAY_S, MAX_POLL_S, OutgoingMessages,
     QUERY_INTERVAL_S, ReceiveParams, check_bodies, check_queue_name, codes,
 };
 
@@ -37,9 +37,11 @@ impl ActionCall<'_> {
         let first_check_s = self.params.number_u32("firstQueryInterval", &QUERY_INTERVAL_S)?;
 
         let bodies = checked_bodies(bodies)?;
-        let delay = u64::try_from(self.params.signed("delaySeconds")?.unwrap_or(0));
-        let delay = delay.ok().filter(|delay| *delay <= MAX_DELAY_S);
-        let delay_s = delay.and_then(|delay| u32::try_from(delay).ok()).ok_or(codes::DELAY)?;
+        let delay_s = match u32::try_from(self.params.signed("delaySeconds")?.unwrap_or(0)) {
+            Ok(delay_s) if u64::from(delay_s) <= MAX_DELAY_S => delay_s,
+            _ => return Err(codes::DELAY.into()),
+        };
+
         let messages =
             OutgoingMessages { queue: queue.to_owned(), bodies, delay_s, is_half, first_check_s };
         self.cmq.send(self.caller, messages, self.idempotency_key).await
@@ -54,8 +56,11 @@ impl ActionCall<'_> {
         let count = self.params.number("numOfMsg", &(1..=MAX_BATCH as u64))?;
         let count = count.ok_or_else(|| codes::MISSING_PARAMETER.about("numOfMsg"))?;
         let poll = self.poll(usize::try_from(count).unwrap_or(1))?;
+
         let received = self.cmq.receive(self.caller, poll, self.client.clone()).await?;
-        CmqError::ensure(!received.is_empty(), codes::NO_MESSAGE)?;
+        if received.is_empty() {
+            return Err(codes::NO_MESSAGE.into());
+        }
         Ok(responses::messages(&received))
     }
 
@@ -63,25 +68,35 @@ impl ActionCall<'_> {
     /// to mean no limit.
     fn poll(&self, count: usize) -> CmqResult<ReceiveParams> {
         let queue = self.params.required("queueName")?.to_owned();
-        let clamp = |wait: i64| u64::try_from(wait).unwrap_or(0).min(MAX_POLL_S);
-        let wait_s = self.params.signed("pollingWaitSeconds")?.map(clamp);
+        let wait_s = self.params.signed("pollingWaitSeconds")?;
+        let wait_s = wait_s.map(|wait_s| u64::try_from(wait_s).unwrap_or(0).min(MAX_POLL_S));
         Ok(ReceiveParams { queue, count, wait_s, lease_s: None })
     }
 
     pub(super) async fn delete_message(&self) -> CmqResult<Fields> {
         let queue = self.params.required("queueName")?;
         let handle = parse_handle(self.params.required("receiptHandle")?)?;
+
         let results = self.cmq.delete(self.caller, queue, &[handle]).await?;
-        results.into_iter().flatten().next().map_or_else(|| Ok(Fields::new()), Err)
+        match results.into_iter().flatten().next() {
+            Some(error) => Err(error),
+            None => Ok(Fields::new()),
+        }
     }
 
     pub(super) async fn batch_delete_message(&self) -> CmqResult<Fields> {
         let queue = self.params.required("queueName")?;
         let handles = self.params.required_list("receiptHandle")?;
         let handles = handles.into_iter().map(parse_handle).collect::<CmqResult<Vec<u64>>>()?;
+
         let results = self.cmq.delete(self.caller, queue, &handles).await?;
-        let codes = (codes::SOME_NOT_DELETED, codes::NONE_DELETED);
-        Ok(batch_outcome("receiptHandle", &handles, results, codes))
+        Ok(batch_outcome(
+            "receiptHandle",
+            &handles,
+            results,
+            codes::SOME_NOT_DELETED,
+            codes::NONE_DELETED,
+        ))
     }
 
     /// Commits (`state=1`) or rolls back (`state=2`) the half messages in the list `msgId`.
@@ -91,16 +106,18 @@ impl ActionCall<'_> {
         let is_commit = state.ok_or_else(|| codes::MISSING_PARAMETER.about("state"))? == 1;
         let ids = self.params.required_list("msgId")?;
         let ids = ids.into_iter().map(parse_message_id).collect::<CmqResult<Vec<u64>>>()?;
-        let decisions: Vec<(u64, bool)> = ids.iter().map(|id| (*id, is_commit)).collect();
+
+        let decisions: Vec<Decision> = ids.iter().map(|&id| Decision { id, is_commit }).collect();
         let results = self.cmq.confirm(self.caller, queue, &decisions).await?;
-        let codes = (codes::SOME_NOT_CONFIRMED, codes::NOT_CONFIRMED);
-        Ok(batch_outcome("msgId", &ids, results, codes))
+        Ok(batch_outcome("msgId", &ids, results, codes::SOME_NOT_CONFIRMED, codes::NOT_CONFIRMED))
     }
 
     pub(super) async fn query_transaction(&self) -> CmqResult<Fields> {
         let queue = self.params.required("queueName")?.to_owned();
         let checks = self.cmq.transaction_checks(self.caller, &[queue]).await?;
-        CmqError::ensure(!checks.is_empty(), codes::NO_MESSAGE)?;
+        if checks.is_empty() {
+            return Err(codes::NO_MESSAGE.into());
+        }
         Ok(responses::transaction_checks(&checks))
     }
 
@@ -108,6 +125,7 @@ impl ActionCall<'_> {
         let queue = self.params.required("queueName")?;
         check_queue_name(queue)?;
         let id = parse_message_id(self.params.required("msgId")?)?;
+
         let explain = ExplainRequest { queue: queue.to_owned(), id };
         Ok(responses::trace(&self.call(NameKind::Queue, explain).await?.events))
     }
@@ -126,11 +144,13 @@ fn batch_outcome(
     id_field: &str,
     ids: &[u64],
     results: Vec<Option<CmqError>>,
-    (some_failed, all_failed): (CmqCode, CmqCode),
+    some_failed: CmqCode,
+    all_failed: CmqCode,
 ) -> Fields {
     let results = ids.iter().zip(results);
     let errors: Vec<(u64, CmqError)> =
         results.filter_map(|(id, error)| error.map(|error| (*id, error))).collect();
+
     match errors.len() {
         0 => Fields::new(),
         count if count == ids.len() => {
@@ -142,8 +162,11 @@ fn batch_outcome(
 
 /// The receipt handles of this server are numbers.
 fn parse_handle(handle: &str) -> CmqResult<u64> {
-    let is_number = !handle.is_empty() && handle.bytes().all(|byte| byte.is_ascii_digit());
-    handle.parse().ok().filter(|_| is_number).ok_or(codes::HANDLE.into())
+    // `parse` alone would accept a leading `+`.
+    if !handle.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(codes::HANDLE.into());
+    }
+    handle.parse().map_err(|_| codes::HANDLE.into())
 }
 
 fn parse_message_id(text: &str) -> CmqResult<u64> {

@@ -45,11 +45,11 @@ use self::responses::Fields;
 use self::signature::Signed;
 pub(crate) use self::signature::is_valid_hmac;
 use super::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED};
-use super::cmq::{Cmq, CmqError, CmqResult, DisconnectSignal, MAX_ENCODED_BYTES, codes};
-use super::http::{BodyBuffers, peer_ip, protect_connection};
+use super::cmq::{
+    Cmq, CmqError, CmqResult, DisconnectSignal, MAX_ENCODED_BYTES, authentication_error, codes,
+};
+use super::http::{BodyBuffers, head_bytes, origin_of, peer_ip, protect_connection};
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
-use crate::api::cmq::authentication_error;
-use crate::api::http::{head_bytes, origin_of};
 use crate::service::{CallClass, Caller, DEV_CALLER, KeyRing, Origin, Throttled};
 
 /// The state that all requests of this API share.
@@ -66,7 +66,8 @@ struct SignedCall {
     action: Action,
     pairs: Vec<Parameter>,
     caller: Caller,
-    body_bytes: usize,
+    /// The size of the request, with its head.
+    request_bytes: usize,
     /// Makes a repeated send or publish store nothing.
     idempotency_key: Option<String>,
 }
@@ -93,38 +94,37 @@ impl CmqHttp {
     /// Parses and authenticates a request. Checks the method, form, action, size, key, signature
     /// and time, in this order, and last that it is no replay.
     fn authenticate(&self, parts: &Parts, body: &[u8]) -> CmqResult<SignedCall> {
-        CmqError::ensure(
-            matches!(parts.method, Method::GET | Method::POST),
-            codes::METHOD.about(parts.method.as_str()),
-        )?;
+        if !matches!(parts.method, Method::GET | Method::POST) {
+            return Err(codes::METHOD.about(parts.method.as_str()));
+        }
+
         let pairs = form::parse(parts.uri.query().unwrap_or_default().as_bytes(), body)?;
         let params = Params::new(&pairs);
         let action = Action::named(params.text("Action").ok_or(codes::NO_ACTION)?)?;
-        let body_bytes = body.len();
-        if action.is_long_poll() && body_bytes > MAX_HTTP_LONG_POLL_BYTES {
+        if action.is_long_poll() && body.len() > MAX_HTTP_LONG_POLL_BYTES {
             return Err(codes::OUT_OF_RANGE.about("request"));
         }
-        let (origin, body_bytes) = (origin_of(parts, "cmq-http"), body_bytes + head_bytes(parts));
+
+        let origin = origin_of(parts, "cmq-http");
+        let request_bytes = body.len() + head_bytes(parts);
         if self.keys.accepts_any_key() {
             let caller = Caller::keyless(DEV_CALLER, origin);
-            return Ok(SignedCall { action, pairs, caller, body_bytes, idempotency_key: None });
+            return Ok(SignedCall { action, pairs, caller, request_bytes, idempotency_key: None });
         }
 
         let (caller, signature) =
             self.check_signature(parts, &pairs, origin).inspect_err(|error| {
-                self.keys.log_failure(
-                    origin,
-                    params.text("SecretId").unwrap_or_default(),
-                    &error.text,
-                );
+                let key_id = params.text("SecretId").unwrap_or_default();
+                self.keys.log_failure(origin, key_id, &error.text);
             })?;
         if action.is_administrative_change() {
             let now_s = self.clock().earliest_signature_time_s();
             self.seen_signatures.insert(caller.name(), signature, now_s)?;
         }
 
-        let idempotency_key = params.text("Nonce").and_then(|it| signature.idempotency_key(it));
-        Ok(SignedCall { action, pairs, caller, body_bytes, idempotency_key })
+        let idempotency_key =
+            params.text("Nonce").and_then(|nonce| signature.idempotency_key(nonce));
+        Ok(SignedCall { action, pairs, caller, request_bytes, idempotency_key })
     }
 
     fn check_signature(
@@ -136,7 +136,10 @@ impl CmqHttp {
         let params = Params::new(pairs);
         let id = params.required("SecretId")?;
         params.required("Signature")?;
-        CmqError::ensure(id.starts_with("AKID"), codes::SECRET_ID)?;
+        if !id.starts_with("AKID") {
+            return Err(codes::SECRET_ID.into());
+        }
+
         let host = parts.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
         let signed = Signed { method: parts.method.as_str(), host, path: parts.uri.path(), pairs };
         let mut signature = None;
@@ -145,6 +148,7 @@ impl CmqHttp {
             signature.is_some()
         });
         let caller = caller.map_err(authentication_error)?;
+
         params.required("Timestamp")?;
         let timestamp = params.number("Timestamp", &(0..=u64::MAX))?.unwrap_or_default();
         self.clock().check_signature_time(timestamp, |now_s| check_time(timestamp, now_s))?;
@@ -154,15 +158,17 @@ impl CmqHttp {
     /// Runs a call to completion even if its connection closes, because it may have several steps.
     /// Only a receive ends then.
     async fn run(&self, call: SignedCall) -> CmqResult<Fields> {
-        let SignedCall { action, pairs, caller, body_bytes, idempotency_key } = call;
-        // A call that waits for its turn is charged. But shedding comes first, because it paces the refusals.
-        let permit = self.charge(&caller, body_bytes);
+        let SignedCall { action, pairs, caller, request_bytes, idempotency_key } = call;
+
+        // A call is charged while it waits for admission. An exhausted budget is reported only afterwards,
+        // because a call that is shed gets a delayed refusal, which slows its caller down.
+        let permit = self.charge(&caller, request_bytes);
         if let Err(throttled) =
             self.cmq.service.admit(&caller, CallClass::of_action(action.name)).await
         {
             drop((pairs, permit));
             if matches!(throttled, Throttled::Overloaded) {
-                self.cmq.service.load_shedder().hold_refusal(caller.name()).await;
+                self.cmq.service.load_shedder().delay_refusal(caller.name()).await;
             }
             return Err(throttled.into());
         }
@@ -188,8 +194,8 @@ impl CmqHttp {
     }
 
     /// Counts a call against the request budget of its key pair.
-    fn charge(&self, caller: &Caller, body_bytes: usize) -> CmqResult<BudgetPermit> {
-        let permit = self.budgets.requests(caller).hold(body_bytes);
+    fn charge(&self, caller: &Caller, request_bytes: usize) -> CmqResult<BudgetPermit> {
+        let permit = self.budgets.requests(caller).try_reserve(request_bytes);
         permit.ok_or_else(|| codes::THROTTLED.because(REQUEST_BUDGET_EXHAUSTED))
     }
 }
@@ -202,13 +208,25 @@ fn response_body(response: Bytes, budget: &Budget, request_id: &str) -> Bytes {
 
 /// Refuses a request that was signed too long ago, or by a clock that differs too much.
 fn check_time(timestamp_s: u64, now_s: u64) -> CmqResult<()> {
+    if now_s.abs_diff(timestamp_s) <= MAX_CLOCK_SKEW_S {
+        return Ok(());
+    }
+
     let cause = format!(
-        "Timestamp is {timestamp_s} and the server's clock {now_s}; they may differ by {MAX_CLOCK_SKEW_S} s"
+        "Timestamp is {timestamp_s} and the server's clock {now_s}; they may differ by \
+         {MAX_CLOCK_SKEW_S} s"
     );
-    CmqError::ensure(
-        now_s.abs_diff(timestamp_s) <= MAX_CLOCK_SKEW_S,
-        codes::SIGNATURE.because(&cause),
-    )
+    Err(codes::SIGNATURE.because(&cause))
+}
+
+fn body_error(error: BodyError) -> CmqError {
+    match error {
+        BodyError::BudgetExhausted => codes::THROTTLED.because(&error.to_string()),
+        BodyError::TooLarge
+        | BodyError::Incomplete
+        | BodyError::Compressed
+        | BodyError::UnknownField { .. } => codes::UNREADABLE.about("request"),
+    }
 }
 
 fn encode(outcome: CmqResult<Fields>, request_id: &str) -> Bytes {
@@ -218,18 +236,15 @@ fn encode(outcome: CmqResult<Fields>, request_id: &str) -> Bytes {
 async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
     let call_id = CallId::number(rand::random());
     let request_id = call_id.text();
+
     let (parts, body) = request.into_parts();
-    let request_body = api.buffers.read(peer_ip(&parts), body).await.map_err(|error| match error {
-        BodyError::BudgetExhausted => codes::THROTTLED.because(&error.to_string()),
-        BodyError::TooLarge
-        | BodyError::Incomplete
-        | BodyError::Compressed
-        | BodyError::UnknownField { .. } => codes::UNREADABLE.about("request"),
-    });
+    let request_body = api.buffers.read(peer_ip(&parts), body).await.map_err(body_error);
+
     let is_body_unread = request_body.is_err();
     // The body counts against the client's address only until its signature is checked.
     let call = request_body
         .and_then(|ChargedBody { bytes, permit: _permit }| api.authenticate(&parts, &bytes));
+
     let body = match call {
         Ok(mut call) => {
             call.caller.origin.request_id = call_id;
@@ -243,12 +258,12 @@ async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
         // These errors are too small to count against a budget.
         Err(error) => encode(Err(error), &request_id),
     };
+
     let mut response = Response::new(Body::from(body));
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json; charset=utf-8"));
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json; charset=utf-8"));
     if is_body_unread {
-        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        headers.insert(CONNECTION, HeaderValue::from_static("close"));
     }
     response
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use super::form::Parameter;
-use crate::api::cmq::{CmqError, CmqResult, MAX_BATCH, MAX_OFFSET, PAGE, PAGE_DEFAULT, codes};
+use crate::api::cmq::{CmqResult, MAX_BATCH, MAX_OFFSET, PAGE, PAGE_DEFAULT, codes};
 
 /// The parameters `searchWord`, `offset` and `limit` of an action that returns a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,15 +42,19 @@ impl<'a> Params<'a> {
     /// a sentence that begins with that name.
     pub(super) fn refuse(&self, name: &str, reason: &str) -> CmqResult<()> {
         // A client that writes all its fields sends 0 for those that are not set.
-        let is_set = self.text(name).is_some_and(|text| text != "0");
-        CmqError::ensure(!is_set, codes::REQUEST.because(&format!("{name} {reason}")))
+        if self.text(name).is_some_and(|text| text != "0") {
+            return Err(codes::REQUEST.because(&format!("{name} {reason}")));
+        }
+        Ok(())
     }
 
     /// An integer within `range`. Errors: not a number; out of range.
     pub(super) fn number(&self, name: &str, range: &RangeInclusive<u64>) -> CmqResult<Option<u64>> {
         let Some(number) = self.signed(name)? else { return Ok(None) };
-        let in_range = u64::try_from(number).ok().filter(|number| range.contains(number));
-        in_range.map(Some).ok_or_else(|| codes::OUT_OF_RANGE.about(name))
+        match u64::try_from(number) {
+            Ok(number) if range.contains(&number) => Ok(Some(number)),
+            _ => Err(codes::OUT_OF_RANGE.about(name)),
+        }
     }
 
     /// As [`Self::number`]; a value above `u32::MAX` is out of range.
@@ -59,10 +63,8 @@ impl<'a> Params<'a> {
         name: &str,
         range: &RangeInclusive<u64>,
     ) -> CmqResult<Option<u32>> {
-        let number = self.number(name, range)?;
-        number
-            .map(|number| u32::try_from(number).map_err(|_| codes::OUT_OF_RANGE.about(name)))
-            .transpose()
+        let Some(number) = self.number(name, range)? else { return Ok(None) };
+        u32::try_from(number).map(Some).map_err(|_| codes::OUT_OF_RANGE.about(name))
     }
 
     /// An integer, saturated to the range of `i64`. Errors: not a number.
@@ -70,11 +72,12 @@ impl<'a> Params<'a> {
         let Some(text) = self.text(name) else { return Ok(None) };
         let text = text.trim();
         let digits = text.strip_prefix('-').unwrap_or(text);
-        CmqError::ensure(
-            !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()),
-            codes::WRONG_TYPE.about(name),
-        )?;
-        Ok(Some(text.parse().unwrap_or(if text.starts_with('-') { i64::MIN } else { i64::MAX })))
+        if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+            return Err(codes::WRONG_TYPE.about(name));
+        }
+
+        let saturated = if text.starts_with('-') { i64::MIN } else { i64::MAX };
+        Ok(Some(text.parse().unwrap_or(saturated)))
     }
 
     /// A boolean, written as `1`, `0`, `true` or `false`.
@@ -95,26 +98,28 @@ impl<'a> Params<'a> {
         for (key, value) in
             self.0.range(prefix.as_str()..).take_while(|(key, _)| key.starts_with(&prefix))
         {
-            let subscript = key.get(prefix.len()..).unwrap_or_default();
-            let is_unpadded = subscript == "0" || !subscript.starts_with('0');
-            let number = subscript
-                .parse::<u32>()
-                .ok()
-                .filter(|_| is_unpadded && !subscript.starts_with('+'));
-            elements.insert(number.ok_or_else(|| codes::KEY_FORMAT.about(key))?, *value);
+            let index = parse_index(key.get(prefix.len()..).unwrap_or_default());
+            elements.insert(index.ok_or_else(|| codes::KEY_FORMAT.about(key))?, *value);
         }
-        CmqError::ensure(elements.len() <= MAX_BATCH, codes::BATCH_SIZE.about(name))?;
+        if elements.len() > MAX_BATCH {
+            return Err(codes::BATCH_SIZE.about(name));
+        }
+
         let first = elements.keys().next().copied().unwrap_or(0);
         let is_consecutive = first <= 1
             && (first..).zip(elements.keys()).all(|(expected, index)| expected == *index);
-        CmqError::ensure(is_consecutive, codes::NOT_CONSECUTIVE.about(name))?;
+        if !is_consecutive {
+            return Err(codes::NOT_CONSECUTIVE.about(name));
+        }
         Ok(elements.into_values().collect())
     }
 
     /// As [`Self::list`], but an empty list is an error.
     pub(super) fn required_list(&self, name: &str) -> CmqResult<Vec<&'a str>> {
         let list = self.list(name)?;
-        CmqError::ensure(!list.is_empty(), codes::MISSING_PARAMETER.about(name))?;
+        if list.is_empty() {
+            return Err(codes::MISSING_PARAMETER.about(name));
+        }
         Ok(list)
     }
 
@@ -126,9 +131,19 @@ impl<'a> Params<'a> {
     }
 }
 
+/// Parses the index of a list element. A sign or a leading zero is refused, so that two names cannot mean the
+/// same element.
+fn parse_index(text: &str) -> Option<u32> {
+    if text != "0" && text.starts_with(['0', '+']) {
+        return None;
+    }
+    text.parse().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::cmq::CmqError;
 
     fn with_params<T>(query: &str, inspect: impl Fn(&Params<'_>) -> T) -> T {
         let pairs =

@@ -2,7 +2,7 @@
 //!
 //! Source: CMQ documentation 406/5832 to 5836; the parameters for dead letters, transactions and
 //! traces are taken from CMQ's API 3.0, and spelled in lower camel case
-//! (`docs/decisions/cmq-protocol.md`). The state machine chooses most defaults.
+//! (`docs/decisions/protocols.md`). The state machine chooses most defaults.
 
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{NameKind, matches_search};
@@ -11,9 +11,9 @@ use super::actions::ActionCall;
 use super::params::PageParameters;
 use super::responses::{self, Fields, ListItem};
 use crate::api::cmq::{
-    CmqError, CmqResult, HEAP_MESSAGES, MAX_POLL_S, MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT,
-    QUERY_COUNT, QUERY_INTERVAL_S, RECEIVE_COUNT, RETENTION_S, REWIND_S, TIME_TO_LIVE_S,
-    VISIBILITY_S, check_queue_name, codes, is_valid_new_name,
+    CmqResult, HEAP_MESSAGES, MAX_POLL_S, MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT, QUERY_COUNT,
+    QUERY_INTERVAL_S, RECEIVE_COUNT, RETENTION_S, REWIND_S, TIME_TO_LIVE_S, VISIBILITY_S,
+    check_queue_name, codes, is_valid_new_name,
 };
 
 /// The latest Unix time to which a queue can be rewound.
@@ -34,8 +34,12 @@ impl ActionCall<'_> {
     }
 
     pub(super) async fn create_queue(&self) -> CmqResult<Fields> {
-        let (queue, attributes) = (self.params.required("queueName")?, self.attributes()?);
-        CmqError::ensure(is_valid_new_name(queue), codes::QUEUE_NAME)?;
+        let queue = self.params.required("queueName")?;
+        let attributes = self.attributes()?;
+        if !is_valid_new_name(queue) {
+            return Err(codes::QUEUE_NAME.into());
+        }
+
         let max_message_bytes = attributes.max_message_bytes.or(Some(MESSAGE_BYTES_DEFAULT));
         let attributes = QueueAttributes { max_message_bytes, ..attributes };
         let call = CreateQueueRequest {
@@ -44,13 +48,17 @@ impl ActionCall<'_> {
             ..CreateQueueRequest::default()
         };
         let created = self.call(NameKind::Queue, call).await?;
+
         let id = responses::id("queue", created.shard, created.queue_id);
         Ok(Fields::from_iter([("queueId".to_owned(), id.into())]))
     }
 
     pub(super) async fn list_queue(&self) -> CmqResult<Fields> {
         let page = self.params.page()?;
-        let (mut items, mut after, mut total) = (Vec::new(), String::new(), 0);
+
+        let mut items = Vec::new();
+        let mut after = String::new();
+        let mut total = 0;
         loop {
             let search = page.search.clone();
             let call =
@@ -72,18 +80,32 @@ impl ActionCall<'_> {
 
     /// Responds with the new attributes.
     pub(super) async fn set_queue_attributes(&self) -> CmqResult<Fields> {
-        let (queue, attributes) = (self.params.required("queueName")?, self.attributes()?);
+        let queue = self.params.required("queueName")?;
+        let attributes = self.attributes()?;
         check_queue_name(queue)?;
+
         self.set_attributes(queue, attributes).await?;
         let call = GetQueueRequest { queue: queue.to_owned() };
         // The change is already applied, so a failure here is reported as an unknown outcome.
-        let queue = self.call(NameKind::Queue, call).await.map_err(|_| codes::UNKNOWN)?;
-        Ok(responses::queue(&queue))
+        match self.call(NameKind::Queue, call).await {
+            Ok(reply) => Ok(responses::queue(&reply)),
+            Err(error) => {
+                tracing::debug!(
+                    queue,
+                    error = %error.message(),
+                    "cannot read the attributes of a queue after changing them"
+                );
+                Err(codes::UNKNOWN.into())
+            }
+        }
     }
 
     async fn set_attributes(&self, queue: &str, attributes: QueueAttributes) -> CmqResult<()> {
-        let (queue, attributes) = (queue.to_owned(), Some(attributes));
-        let call = SetQueueAttributesRequest { queue, attributes, ..Default::default() };
+        let call = SetQueueAttributesRequest {
+            queue: queue.to_owned(),
+            attributes: Some(attributes),
+            ..Default::default()
+        };
         self.call(NameKind::Queue, call).await.map(drop)
     }
 
@@ -102,6 +124,7 @@ impl ActionCall<'_> {
         let to_s = self.params.number("startConsumeTime", &(0..=MAX_REWIND_TIMESTAMP_S))?;
         let to_ms = to_s.ok_or_else(|| codes::MISSING_PARAMETER.about("startConsumeTime"))? * 1_000;
         check_queue_name(queue)?;
+
         let call = RewindRequest { request: None, queue: queue.to_owned(), to_ms };
         self.call(NameKind::Queue, call).await.map(|_| Fields::new())
     }
@@ -110,7 +133,9 @@ impl ActionCall<'_> {
         let queue = self.params.required("deadLetterQueueName")?;
         let page = self.params.page()?;
         self.cmq.check_queue_exists(queue).await?;
-        let (mut items, mut after) = (Vec::new(), String::new());
+
+        let mut items = Vec::new();
+        let mut after = String::new();
         loop {
             let queue = queue.to_owned();
             let call = ListDeadLetterSourcesRequest {
@@ -120,8 +145,11 @@ impl ActionCall<'_> {
                 scope: None,
             };
             let reply = self.call(NameKind::Queue, call).await?;
-            let is_match = |source: &QueueName| matches_search(&source.queue, &page.search);
-            items.extend(reply.queues.into_iter().filter(is_match).map(queue_item));
+            let matching = reply
+                .queues
+                .into_iter()
+                .filter(|source| matches_search(&source.queue, &page.search));
+            items.extend(matching.map(queue_item));
             after = reply.next;
             if after.is_empty() {
                 let total = u32::try_from(items.len()).unwrap_or(u32::MAX);
@@ -146,7 +174,9 @@ impl ActionCall<'_> {
 
     pub(super) fn routes(&self) -> CmqResult<Fields> {
         let addresses = self.cmq.tcp_addresses.clone();
-        CmqError::ensure(!addresses.is_empty(), codes::ACTION.about("for routes without --tcp"))?;
+        if addresses.is_empty() {
+            return Err(codes::ACTION.about("for routes without --tcp"));
+        }
         Ok(Fields::from_iter([("addr".to_owned(), addresses.into())]))
     }
 
@@ -172,15 +202,13 @@ impl ActionCall<'_> {
         let params = &self.params;
         let Some(queue) = params.text("deadLetterQueueName") else {
             // The other parameters of a policy require a dead-letter queue.
-            let has_no_policy_parameters = ["policy", "maxReceiveCount", "maxTimeToLive"]
-                .iter()
-                .all(|name| params.text(name).is_none());
-            CmqError::ensure(
-                has_no_policy_parameters,
-                codes::MISSING_PARAMETER.about("deadLetterQueueName"),
-            )?;
+            let policy_parameters = ["policy", "maxReceiveCount", "maxTimeToLive"];
+            if policy_parameters.iter().any(|name| params.text(name).is_some()) {
+                return Err(codes::MISSING_PARAMETER.about("deadLetterQueueName"));
+            }
             return Ok(None);
         };
+
         let (count, name, range) = match params.number("policy", &(0..=1))?.unwrap_or(0) {
             0 => (DeadLetterCount::Received, "maxReceiveCount", RECEIVE_COUNT),
             _ => (DeadLetterCount::Age, "maxTimeToLive", TIME_TO_LIVE_S),
@@ -188,10 +216,10 @@ impl ActionCall<'_> {
         let unused =
             if count == DeadLetterCount::Age { "maxReceiveCount" } else { "maxTimeToLive" };
         params.refuse(unused, "belongs to the other policy")?;
+
         let max_times =
             params.number_u32(name, &range)?.ok_or_else(|| codes::MISSING_PARAMETER.about(name))?;
-        let (queue, count) = (queue.to_owned(), count.into());
-        Ok(Some(DeadLetterPolicy { queue, count, max_times }))
+        Ok(Some(DeadLetterPolicy { queue: queue.to_owned(), count: count.into(), max_times }))
     }
 
     fn transaction(&self) -> CmqResult<Option<TransactionPolicy>> {
@@ -201,9 +229,11 @@ impl ActionCall<'_> {
             params.refuse("firstQueryInterval", "needs transaction=1")?;
             params.refuse("maxQueryCount", "needs transaction=1")?;
         }
+
         let Some(is_enabled) = is_enabled else { return Ok(None) };
         let first_check_s = params.number_u32("firstQueryInterval", &QUERY_INTERVAL_S)?;
         let max_checks = params.number_u32("maxQueryCount", &QUERY_COUNT)?;
+
         // An interval of 0 removes the policy.
         let first_check_s =
             if is_enabled { first_check_s.unwrap_or(DEFAULT_FIRST_CHECK_S) } else { 0 };
@@ -213,7 +243,8 @@ impl ActionCall<'_> {
 }
 
 fn queue_item(queue: QueueName) -> ListItem {
-    (responses::id("queue", queue.shard, queue.queue_id), queue.queue, Fields::new())
+    let id = responses::id("queue", queue.shard, queue.queue_id);
+    ListItem { id, name: queue.queue, fields: Fields::new() }
 }
 
 pub(super) fn select_page(items: Vec<ListItem>, page: &PageParameters) -> Vec<ListItem> {

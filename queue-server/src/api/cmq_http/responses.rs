@@ -2,7 +2,7 @@
 //!
 //! Ids and handles are strings of digits, because some clients read numbers as doubles; counts,
 //! sizes and seconds are numbers. Some fields appear twice, because clients disagree about their
-//! spelling: `docs/decisions/cmq-protocol.md` lists which client reads which.
+//! spelling: `docs/decisions/protocols.md` lists these fields.
 
 use serde_json::{Map, Value, json};
 use tercet_proto::queue::v1::subscription::Endpoint;
@@ -14,8 +14,13 @@ use crate::api::cmq::{CmqError, DueTransactionCheck};
 /// already have `code` and `message`, as those of a failed batch do.
 pub(super) type Fields = Map<String, Value>;
 
-/// A queue, topic or subscription in a list: its id, its name, and other fields.
-pub(super) type ListItem = (String, String, Fields);
+/// A queue, topic or subscription in a list.
+pub(super) struct ListItem {
+    pub(super) id: String,
+    pub(super) name: String,
+    /// Its other fields.
+    pub(super) fields: Fields,
+}
 
 /// The body of a response.
 pub(super) fn body(outcome: Result<Fields, CmqError>, request_id: &str) -> String {
@@ -69,6 +74,7 @@ pub(super) fn queue(queue: &GetQueueReply) -> Fields {
         "trace": attributes.trace(),
         "transaction": u8::from(attributes.transaction.is_some()),
     }));
+
     if let Some(policy) = &attributes.dead_letter {
         let (number, limit) = match policy.count() {
             DeadLetterCount::Age => (1, "maxTimeToLive"),
@@ -88,12 +94,14 @@ pub(super) fn queue(queue: &GetQueueReply) -> Fields {
 
 /// One page of a list of `total` items. `kind` is `queue`, `topic` or `subscription`.
 pub(super) fn list(kind: &str, total: u32, items: Vec<ListItem>) -> Fields {
-    let item = |(id, name, mut fields): ListItem| {
-        fields.insert(format!("{kind}Id"), json!(id));
-        fields.insert(format!("{kind}Name"), json!(name));
-        Value::Object(fields)
-    };
-    let items: Vec<Value> = items.into_iter().map(item).collect();
+    let items: Vec<Value> = items
+        .into_iter()
+        .map(|ListItem { id, name, mut fields }| {
+            fields.insert(format!("{kind}Id"), json!(id));
+            fields.insert(format!("{kind}Name"), json!(name));
+            Value::Object(fields)
+        })
+        .collect();
     object(json!({ "totalCount": total, format!("{kind}List"): items }))
 }
 
@@ -117,6 +125,7 @@ pub(super) fn message(message: &Message) -> Fields {
         "nextVisibleTime": seconds(message.lease_until_ms),
         "dequeueCount": message.times_received,
     }));
+
     if let Some(origin) = &message.origin {
         fields.insert("originalQueueName".to_owned(), json!(origin.queue));
         fields.insert("originalEnqueueTime".to_owned(), json!(seconds(origin.enqueued_ms)));
@@ -134,12 +143,13 @@ pub(super) fn messages(messages: &[Message]) -> Fields {
 /// batch, `errors` has the id and the error of each failed item, and `key` is the name of the field
 /// for that id.
 pub(super) fn batch_failure(error: &CmqError, key: &str, errors: &[(u64, CmqError)]) -> Fields {
-    let item = |(id, error): &(u64, CmqError)| {
-        let mut fields = failed(error);
-        fields.insert(key.to_owned(), json!(id.to_string()));
-        Value::Object(fields)
-    };
-    let list: Vec<Value> = errors.iter().map(item).collect();
+    let mut list = Vec::with_capacity(errors.len());
+    for (id, item_error) in errors {
+        let mut item = failed(item_error);
+        item.insert(key.to_owned(), json!(id.to_string()));
+        list.push(Value::Object(item));
+    }
+
     let mut fields = failed(error);
     fields.insert("errorList".to_owned(), json!(list));
     fields
@@ -182,10 +192,12 @@ pub(super) fn subscription(
     // A queue endpoint is always shown as SIMPLIFIED, the only format that CMQ allows for it. The
     // stored format may be JSON, because the SDKs send that with every update.
     let is_json = protocol == "http" && subscription.format() == ContentFormat::Json;
+
     let (tags, keys) = match topic.filter() {
         FilterKind::Routing => (Vec::new(), subscription.filters.clone()),
         FilterKind::Tags | FilterKind::Unspecified => (subscription.filters.clone(), Vec::new()),
     };
+
     object(json!({
         "subscriptionId": id("subsc", topic.shard, reply.subscription_id),
         "subscriptionName": name,
@@ -207,23 +219,26 @@ pub(super) fn subscription(
 }
 
 pub(super) fn transaction_checks(checks: &[DueTransactionCheck]) -> Fields {
-    let to_json = |check: &DueTransactionCheck| {
-        let id = check.id.to_string();
-        json!({ "queueName": check.queue, "msgId": id })
-    };
-    object(json!({ "msgList": checks.iter().map(to_json).collect::<Vec<Value>>() }))
+    let list: Vec<Value> = checks
+        .iter()
+        .map(|check| json!({ "queueName": check.queue, "msgId": check.id.to_string() }))
+        .collect();
+    object(json!({ "msgList": list }))
 }
 
-/// The events of a message. Their names are converted to CMQ's style: `lease-ended` becomes
-/// `LeaseEnded`.
+/// The events of a message.
 pub(super) fn trace(events: &[MessageEvent]) -> Fields {
-    let capitalize = |word: &str| {
-        let (first, rest) = word.split_at(word.len().min(1));
-        first.to_ascii_uppercase() + rest
-    };
-    let to_json = |event: &MessageEvent| {
-        let name: String = event.kind.split('-').map(capitalize).collect();
-        json!({ "event": name, "time": event.at_ms, "text": event.detail.to_string() })
-    };
-    object(json!({ "traceList": events.iter().map(to_json).collect::<Vec<Value>>() }))
+    let list: Vec<Value> = events.iter().map(trace_event).collect();
+    object(json!({ "traceList": list }))
+}
+
+/// The name of the event is converted to CMQ's style: `lease-ended` becomes `LeaseEnded`.
+fn trace_event(event: &MessageEvent) -> Value {
+    let name: String = event.kind.split('-').map(capitalize).collect();
+    json!({ "event": name, "time": event.at_ms, "text": event.detail.to_string() })
+}
+
+fn capitalize(word: &str) -> String {
+    let (first, rest) = word.split_at(word.len().min(1));
+    first.to_ascii_uppercase() + rest
 }

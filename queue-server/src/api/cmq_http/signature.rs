@@ -2,7 +2,7 @@
 //! key pair.
 //!
 //! Source: CMQ documentation 406/5906, and the behaviour of Tencent's SDKs
-//! (`docs/decisions/cmq-protocol.md`).
+//! (`docs/decisions/protocols.md`).
 
 use std::fmt::Write as _;
 
@@ -28,29 +28,38 @@ pub(super) struct Signed<'a> {
 impl Signed<'_> {
     /// Returns the request's signature if `secret` has produced it.
     pub(super) fn verify(&self, secret: &str) -> Option<Vec<u8>> {
-        let value = |name: &str| {
-            self.pairs.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
-        };
         // A plus sign that a client did not encode arrives as a space.
-        let signature = STANDARD.decode(value(SIGNATURE)?.replace(' ', "+")).ok()?;
-        let is_sha256 = value("SignatureMethod") == Some("HmacSHA256");
+        let signature = STANDARD.decode(self.value(SIGNATURE)?.replace(' ', "+")).ok()?;
+        let is_sha256 = self.value("SignatureMethod") == Some("HmacSHA256");
+        if is_valid_hmac(secret, &self.text(true), &signature, is_sha256) {
+            return Some(signature);
+        }
+
         // In a POST, the Python and PHP SDKs do not sign values that begin with '@', which once
-        // marked a file upload. So the signature is checked with and without those values.
+        // marked a file upload. So the signature is also checked without those values.
         let has_at_values =
             self.method == "POST" && self.pairs.iter().any(|(_, value)| value.starts_with('@'));
-        let texts = [Some(self.text(true)), has_at_values.then(|| self.text(false))];
-        let is_valid =
-            texts.iter().flatten().any(|text| is_valid_hmac(secret, text, &signature, is_sha256));
-        is_valid.then_some(signature)
+        if has_at_values && is_valid_hmac(secret, &self.text(false), &signature, is_sha256) {
+            return Some(signature);
+        }
+        None
+    }
+
+    fn value(&self, name: &str) -> Option<&str> {
+        self.pairs.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
     /// The text that the client has signed: method, host, path and the sorted parameters.
     fn text(&self, includes_at_values: bool) -> String {
-        let is_signed = |(name, value): &&Parameter| {
-            name != SIGNATURE && (includes_at_values || !value.starts_with('@'))
-        };
-        let mut pairs: Vec<&Parameter> = self.pairs.iter().filter(is_signed).collect();
-        pairs.sort_by(|left, right| left.0.as_bytes().cmp(right.0.as_bytes()));
+        let mut pairs: Vec<&Parameter> = self
+            .pairs
+            .iter()
+            .filter(|(name, value)| {
+                name != SIGNATURE && (includes_at_values || !value.starts_with('@'))
+            })
+            .collect();
+        pairs.sort_by_key(|(name, _)| name.as_bytes());
+
         let mut text = format!("{}{}{}?", self.method, self.host, self.path);
         for (index, (name, value)) in pairs.into_iter().enumerate() {
             let separator = if index == 0 { "" } else { "&" };
@@ -63,7 +72,7 @@ impl Signed<'_> {
 
 /// Whether `signature` is the HMAC of `text` with `secret`. The hash is SHA-256 or SHA-1.
 pub(crate) fn is_valid_hmac(secret: &str, text: &str, signature: &[u8], is_sha256: bool) -> bool {
-    let (key, text) = (secret.as_bytes(), text.as_bytes());
+    let key = secret.as_bytes();
     // An HMAC takes keys of any length.
     if is_sha256 {
         Hmac::<Sha256>::new_from_slice(key)

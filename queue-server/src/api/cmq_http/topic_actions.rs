@@ -1,7 +1,7 @@
 //! Actions on topics and subscriptions.
 //!
 //! Source: CMQ documentation 406/7405 to 7418; the deviations of the SDKs are in
-//! `docs/decisions/cmq-protocol.md`.
+//! `docs/decisions/protocols.md`.
 
 use tercet_proto::queue::v1::subscription::Endpoint;
 use tercet_proto::queue::v1::*;
@@ -13,7 +13,7 @@ use super::params::Params;
 use super::queue_actions::{SERVICE_PAGE_SIZE, select_page};
 use super::responses::{self, Fields, ListItem};
 use crate::api::cmq::{
-    CmqError, CmqResult, MAX_ENDPOINT_BYTES, MAX_TAGS, MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT,
+    CmqResult, MAX_ENDPOINT_BYTES, MAX_TAGS, MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT,
     TOPIC_RETENTION_S, TopicMessages, check_routing_key, check_tags, codes, is_valid_new_name,
 };
 
@@ -27,7 +27,9 @@ struct Filters {
 impl ActionCall<'_> {
     fn topic(&self) -> CmqResult<String> {
         let topic = self.params.required("topicName")?;
-        CmqError::ensure(is_queue_name(topic), codes::TOPIC_NAME)?;
+        if !is_queue_name(topic) {
+            return Err(codes::TOPIC_NAME.into());
+        }
         Ok(topic.to_owned())
     }
 
@@ -35,7 +37,9 @@ impl ActionCall<'_> {
     fn subscription(&self) -> CmqResult<(String, String)> {
         let topic = self.topic()?;
         let name = self.params.required("subscriptionName")?;
-        CmqError::ensure(is_queue_name(name), codes::SUBSCRIPTION_NAME)?;
+        if !is_queue_name(name) {
+            return Err(codes::SUBSCRIPTION_NAME.into());
+        }
         Ok((topic, name.to_owned()))
     }
 
@@ -54,42 +58,53 @@ impl ActionCall<'_> {
 
     pub(super) async fn create_topic(&self) -> CmqResult<Fields> {
         let topic = self.topic()?;
-        CmqError::ensure(is_valid_new_name(&topic), codes::TOPIC_NAME)?;
+        if !is_valid_new_name(&topic) {
+            return Err(codes::TOPIC_NAME.into());
+        }
+
         let filter = match self.params.number("filterType", &(1..=2))? {
             Some(2) => FilterKind::Routing,
             _ => FilterKind::Tags,
         };
         let mut attributes = self.topic_attributes()?;
         attributes.max_message_bytes.get_or_insert(MESSAGE_BYTES_DEFAULT);
+
         let attributes = Some(attributes);
         let call = CreateTopicRequest { request: None, topic, attributes, filter: filter.into() };
         let created = self.call(NameKind::Topic, call).await?;
+
         let id = responses::id("topic", created.shard, created.topic_id);
         Ok(Fields::from_iter([("topicId".to_owned(), id.into())]))
     }
 
     pub(super) async fn set_topic_attributes(&self) -> CmqResult<Fields> {
-        let (topic, attributes) = (self.topic()?, Some(self.topic_attributes()?));
-        if let Some(kind) = self.params.number("filterType", &(1..=2))?
-            && (kind == 2) != (self.get_topic(topic.clone()).await?.filter() == FilterKind::Routing)
-        {
-            self.params.refuse("filterType", "cannot be changed")?;
+        let topic = self.topic()?;
+        let attributes = Some(self.topic_attributes()?);
+
+        // A client may repeat the topic's filter type, but not change it.
+        if let Some(filter_type) = self.params.number("filterType", &(1..=2))? {
+            let wants_routing = filter_type == 2;
+            let has_routing = self.get_topic(topic.clone()).await?.filter() == FilterKind::Routing;
+            if wants_routing != has_routing {
+                self.params.refuse("filterType", "cannot be changed")?;
+            }
         }
+
         let call = SetTopicAttributesRequest { topic, attributes, ..Default::default() };
         self.call(NameKind::Topic, call).await.map(|_| Fields::new())
     }
 
     pub(super) async fn list_topic(&self) -> CmqResult<Fields> {
         let page = self.params.page()?;
-        let (mut items, mut after, mut total) = (Vec::new(), String::new(), 0);
+
+        let mut items = Vec::new();
+        let mut after = String::new();
+        let mut total = 0;
         loop {
             let search = page.search.clone();
             let call = ListTopicsRequest { search, after, limit: SERVICE_PAGE_SIZE, scope: None };
             let reply = self.call(NameKind::Topic, call).await?;
-            items.extend(reply.topics.into_iter().map(|topic| -> ListItem {
-                let id = responses::id("topic", topic.shard, topic.topic_id);
-                (id, topic.topic, Fields::new())
-            }));
+            items.extend(reply.topics.into_iter().map(topic_item));
             total = reply.total.max(total);
             after = reply.next;
             if after.is_empty() || items.len() >= page.offset + page.limit {
@@ -130,6 +145,7 @@ impl ActionCall<'_> {
         let tags = non_empty_values(self.params.list("msgTag")?);
         check_tags(&tags, codes::MESSAGE_TAGS, "msgTag")?;
         let bodies = checked_bodies(bodies)?;
+
         let routing_key = routing_key.unwrap_or_default();
         let messages = TopicMessages { topic, bodies, tags, routing_key };
         self.cmq.publish(self.caller, messages, self.idempotency_key).await
@@ -137,34 +153,42 @@ impl ActionCall<'_> {
 
     pub(super) async fn subscribe(&self) -> CmqResult<Fields> {
         let (topic, name) = self.subscription()?;
-        CmqError::ensure(is_valid_new_name(&name), codes::SUBSCRIPTION_NAME)?;
+        if !is_valid_new_name(&name) {
+            return Err(codes::SUBSCRIPTION_NAME.into());
+        }
         self.params.required("protocol")?;
         self.params.required("endpoint")?;
-        let (mut subscription, filters) =
-            (parse_subscription(&self.params)?, parse_filters(&self.params)?);
+        let mut subscription = parse_subscription(&self.params)?;
+        let filters = parse_filters(&self.params)?;
+
         let topic_reply = self.get_topic(topic.clone()).await?;
         subscription.filters = filters.for_topic(&topic_reply).unwrap_or_default();
         if subscription.format() == ContentFormat::Unspecified {
             subscription.set_format(ContentFormat::Json);
         }
+
         let subscription = Some(subscription);
         let call = SubscribeRequest { request: None, topic, name, subscription };
         let created = self.call(NameKind::Topic, call).await?;
+
         let id = responses::id("subsc", topic_reply.shard, created.subscription_id);
         Ok(Fields::from_iter([("subscriptionId".to_owned(), id.into())]))
     }
 
     pub(super) async fn set_subscription_attributes(&self) -> CmqResult<Fields> {
-        let (mut subscription, filters) =
-            (parse_subscription(&self.params)?, parse_filters(&self.params)?);
+        let mut subscription = parse_subscription(&self.params)?;
+        let filters = parse_filters(&self.params)?;
         let (topic, name) = self.subscription()?;
-        let has_filters = !(filters.tags.is_empty() && filters.binding_keys.is_empty());
+
+        let has_filters = !filters.tags.is_empty() || !filters.binding_keys.is_empty();
         let mut set_filters = false;
         if has_filters
             && let Some(filter_values) = filters.for_topic(&self.get_topic(topic.clone()).await?)
         {
-            (subscription.filters, set_filters) = (filter_values, true);
+            subscription.filters = filter_values;
+            set_filters = true;
         }
+
         let call = SetSubscriptionRequest {
             topic,
             name,
@@ -180,6 +204,7 @@ impl ActionCall<'_> {
         if self.get_topic(topic.clone()).await?.filter() == FilterKind::Routing {
             return Ok(Fields::new());
         }
+
         let call = SetSubscriptionRequest {
             topic,
             name,
@@ -198,21 +223,24 @@ impl ActionCall<'_> {
     }
 
     pub(super) async fn list_subscription_by_topic(&self) -> CmqResult<Fields> {
-        let (topic, page) = (self.topic()?, self.params.page()?);
+        let topic = self.topic()?;
+        let page = self.params.page()?;
         let shard = self.get_topic(topic.clone()).await?.shard;
-        let (mut items, mut after, mut total) = (Vec::new(), String::new(), 0);
+
+        let mut items = Vec::new();
+        let mut after = String::new();
+        let mut total = 0;
         loop {
-            let (topic, search) = (topic.clone(), page.search.clone());
-            let call = ListSubscriptionsRequest { topic, search, after, limit: SERVICE_PAGE_SIZE };
+            let call = ListSubscriptionsRequest {
+                topic: topic.clone(),
+                search: page.search.clone(),
+                after,
+                limit: SERVICE_PAGE_SIZE,
+            };
             let reply = self.call(NameKind::Topic, call).await?;
-            items.extend(reply.subscriptions.into_iter().map(|entry| -> ListItem {
-                let subscription = entry.subscription.unwrap_or_default();
-                let (protocol, endpoint) = responses::endpoint(&subscription);
-                let fields = [("protocol", protocol), ("endpoint", endpoint)];
-                let fields = fields.map(|(name, value)| (name.to_owned(), value.into()));
-                let id = responses::id("subsc", shard, entry.subscription_id);
-                (id, entry.name, Fields::from_iter(fields))
-            }));
+            items.extend(
+                reply.subscriptions.into_iter().map(|entry| subscription_item(shard, entry)),
+            );
             total = reply.total.max(total);
             after = reply.next;
             if after.is_empty() || items.len() >= page.offset + page.limit {
@@ -237,8 +265,23 @@ impl Filters {
             FilterKind::Routing => self.binding_keys,
             FilterKind::Tags | FilterKind::Unspecified => self.tags,
         };
-        Some(filter_values).filter(|filter_values| !filter_values.is_empty())
+        if filter_values.is_empty() { None } else { Some(filter_values) }
     }
+}
+
+fn topic_item(topic: TopicName) -> ListItem {
+    let id = responses::id("topic", topic.shard, topic.topic_id);
+    ListItem { id, name: topic.topic, fields: Fields::new() }
+}
+
+fn subscription_item(shard: u32, entry: SubscriptionName) -> ListItem {
+    let subscription = entry.subscription.unwrap_or_default();
+    let (protocol, endpoint) = responses::endpoint(&subscription);
+    let fields = Fields::from_iter([
+        ("protocol".to_owned(), protocol.into()),
+        ("endpoint".to_owned(), endpoint.into()),
+    ]);
+    ListItem { id: responses::id("subsc", shard, entry.subscription_id), name: entry.name, fields }
 }
 
 /// Parses a subscription's parameters, except for its filters.
@@ -258,6 +301,7 @@ fn parse_subscription(params: &Params<'_>) -> CmqResult<Subscription> {
         Some("SIMPLIFIED") => ContentFormat::Simplified,
         Some(_) => return Err(codes::CONTENT_FORMAT.into()),
     };
+
     Ok(Subscription {
         endpoint,
         strategy: strategy.into(),
@@ -269,9 +313,12 @@ fn parse_subscription(params: &Params<'_>) -> CmqResult<Subscription> {
 fn parse_filters(params: &Params<'_>) -> CmqResult<Filters> {
     let tags = non_empty_values(params.list("filterTag")?);
     check_tags(&tags, codes::FILTER_TAGS, "filterTag")?;
+
     // The PHP SDK writes `bindindKey`.
     let binding_keys = [params.list("bindingKey")?, params.list("bindindKey")?].concat();
-    CmqError::ensure(binding_keys.len() <= MAX_TAGS, codes::BINDING_KEYS)?;
+    if binding_keys.len() > MAX_TAGS {
+        return Err(codes::BINDING_KEYS.into());
+    }
     let binding_keys = binding_keys.into_iter().map(|key| checked_key(key, "bindingKey"));
     Ok(Filters { tags, binding_keys: binding_keys.collect::<CmqResult<Vec<String>>>()? })
 }
@@ -283,18 +330,24 @@ fn parse_endpoint(params: &Params<'_>) -> CmqResult<Option<Endpoint>> {
         (Some(_), None) => return Err(codes::MISSING_PARAMETER.about("endpoint")),
         (Some(protocol), Some(endpoint)) => (protocol.to_ascii_lowercase(), endpoint),
     };
+
     match protocol.as_str() {
         "http" => {
-            CmqError::ensure(!endpoint.contains(char::is_whitespace), codes::BLANK_URL)?;
-            let host = endpoint
+            if endpoint.contains(char::is_whitespace) {
+                return Err(codes::BLANK_URL.into());
+            }
+            let has_host = endpoint
                 .strip_prefix("http://")
-                .filter(|host| !host.is_empty() && !host.starts_with('/'));
-            let is_valid = host.is_some() && endpoint.len() <= MAX_ENDPOINT_BYTES;
-            CmqError::ensure(is_valid, codes::ENDPOINT)?;
+                .is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'));
+            if !has_host || endpoint.len() > MAX_ENDPOINT_BYTES {
+                return Err(codes::ENDPOINT.into());
+            }
             Ok(Some(Endpoint::Url(endpoint.to_owned())))
         }
         "queue" => {
-            CmqError::ensure(is_queue_name(endpoint), codes::ENDPOINT)?;
+            if !is_queue_name(endpoint) {
+                return Err(codes::ENDPOINT.into());
+            }
             Ok(Some(Endpoint::Queue(endpoint.to_owned())))
         }
         _ => Err(codes::PROTOCOL.into()),

@@ -11,7 +11,7 @@ use tercet_telemetry::CallId;
 use super::wire::{self, Envelope};
 use super::{cmd, result};
 use crate::api::cmq::{
-    Cmq, CmqError, CmqResult, DisconnectSignal, MAX_BATCH, MAX_DELAY_S, MAX_POLL_S,
+    Cmq, CmqError, CmqResult, Decision, DisconnectSignal, MAX_BATCH, MAX_DELAY_S, MAX_POLL_S,
     OutgoingMessages, QUERY_INTERVAL_S, ReceiveParams, TopicMessages, check_bodies,
     check_routing_key, check_tags, codes, key_error,
 };
@@ -99,10 +99,12 @@ impl ClientCalls {
         name: &str,
     ) -> CmqResult<String> {
         let name = self.cmq.exact_name(kind, name).await?;
-        let authorized = self
-            .caller
-            .authorize(&format!("{permission:?}"), &RequiredPermission::one(permission, &name));
-        authorized.map(|()| name).map_err(|error| key_error(&error, codes::NOT_LOGGED_IN))
+
+        let needed = RequiredPermission::one(permission, &name);
+        self.caller
+            .authorize(&format!("{permission:?}"), &needed)
+            .map_err(|error| key_error(&error, codes::NOT_LOGGED_IN))?;
+        Ok(name)
     }
 
     async fn send(&self, request: &Envelope) -> CmqResult<Envelope> {
@@ -110,7 +112,9 @@ impl ClientCalls {
         let bodies = vec![send.body.clone().unwrap_or_default()];
         let is_half = is_half(send.is_transaction)?;
         let first_check_s = if is_half { first_check_s(send.first_query_interval)? } else { None };
-        let (queue, delay_s) = (send.queue_name.clone(), delay_s(send.delay_seconds)?);
+        let delay_s = delay_s(send.delay_seconds)?;
+
+        let queue = send.queue_name.clone();
         let messages = OutgoingMessages { queue, bodies, delay_s, is_half, first_check_s };
         self.send_messages(request, messages).await
     }
@@ -120,7 +124,9 @@ impl ClientCalls {
         let bodies = send.body.clone();
         let is_half = is_half(send.is_transaction)?;
         let first_check_s = if is_half { first_check_s(send.first_query_interval)? } else { None };
-        let (queue, delay_s) = (send.queue_name.clone(), delay_s(send.delay_seconds)?);
+        let delay_s = delay_s(send.delay_seconds)?;
+
+        let queue = send.queue_name.clone();
         let messages = OutgoingMessages { queue, bodies, delay_s, is_half, first_check_s };
         self.send_messages(request, messages).await
     }
@@ -132,6 +138,7 @@ impl ClientCalls {
     ) -> CmqResult<Envelope> {
         messages.queue = self.authorize(Permission::Send, NameKind::Queue, &messages.queue).await?;
         check_batch(&messages.bodies)?;
+
         let msgids = self.cmq.send(&self.caller, messages, "").await?;
         Ok(Envelope { msgids, ..reply_to(request) })
     }
@@ -139,6 +146,7 @@ impl ClientCalls {
     async fn pull(&self, request: &Envelope) -> CmqResult<Envelope> {
         let pull = request.pull.as_ref().ok_or_else(missing_payload)?;
         let queue = self.authorize(Permission::Receive, NameKind::Queue, &pull.queue_name).await?;
+
         let poll = poll(&queue, 1, pull.poll_wait_seconds, pull.visible_timeout);
         let received = self.cmq.receive(&self.caller, poll, self.client.clone()).await?;
         let first = received.first().ok_or(codes::NO_MESSAGE)?;
@@ -148,12 +156,16 @@ impl ClientCalls {
     async fn batch_pull(&self, request: &Envelope) -> CmqResult<Envelope> {
         let pull = request.batch_pull.as_ref().ok_or_else(missing_payload)?;
         let queue = self.authorize(Permission::Receive, NameKind::Queue, &pull.queue_name).await?;
-        let count =
-            usize::try_from(pull.num_msg).ok().filter(|count| (1..=MAX_BATCH).contains(count));
-        let count = count.ok_or_else(|| codes::OUT_OF_RANGE.about("numOfMsg"))?;
+        let Ok(count @ 1..=MAX_BATCH) = usize::try_from(pull.num_msg) else {
+            return Err(codes::OUT_OF_RANGE.about("numOfMsg"));
+        };
+
         let poll = poll(&queue, count, pull.poll_wait_seconds, pull.visible_timeout);
         let received = self.cmq.receive(&self.caller, poll, self.client.clone()).await?;
-        CmqError::ensure(!received.is_empty(), codes::NO_MESSAGE)?;
+        if received.is_empty() {
+            return Err(codes::NO_MESSAGE.into());
+        }
+
         let list = received.iter().map(wire_message).collect();
         Ok(Envelope { batch_pull_rsp: Some(wire::Messages { list }), ..reply_to(request) })
     }
@@ -162,8 +174,12 @@ impl ClientCalls {
         let delete = request.delete.as_ref().ok_or_else(missing_payload)?;
         let queue =
             self.authorize(Permission::Receive, NameKind::Queue, &delete.queue_name).await?;
+
         let results = self.cmq.delete(&self.caller, &queue, &[delete.receipt_handle]).await?;
-        results.into_iter().flatten().next().map_or_else(|| Ok(reply_to(request)), Err)
+        match results.into_iter().flatten().next() {
+            Some(error) => Err(error),
+            None => Ok(reply_to(request)),
+        }
     }
 
     async fn batch_delete(&self, request: &Envelope) -> CmqResult<Envelope> {
@@ -171,17 +187,16 @@ impl ClientCalls {
         let queue =
             self.authorize(Permission::Receive, NameKind::Queue, &delete.queue_name).await?;
         let handles = &delete.receipt_handle;
-        CmqError::ensure(
-            (1..=MAX_BATCH).contains(&handles.len()),
-            codes::BATCH_SIZE.about("receiptHandle"),
-        )?;
+        check_batch_size(handles.len(), "receiptHandle")?;
+
         let results = self.cmq.delete(&self.caller, &queue, handles).await?;
-        let errors = handles
-            .iter()
-            .zip(results)
-            .filter_map(|(handle, error)| error.map(|error| (*handle, error)));
-        let del_result: Vec<wire::DeleteResult> =
-            errors.map(|(handle, error)| delete_result(handle, &error)).collect();
+        let mut del_result = Vec::new();
+        for (handle, error) in handles.iter().zip(results) {
+            if let Some(error) = error {
+                del_result.push(delete_result(*handle, &error));
+            }
+        }
+
         let batch_error = match del_result.len() {
             0 => return Ok(reply_to(request)),
             count if count == handles.len() => codes::NONE_DELETED,
@@ -193,8 +208,9 @@ impl ClientCalls {
     async fn publish(&self, request: &Envelope) -> CmqResult<Envelope> {
         let wire::Publish { topic_name, body, tag, routing_key } =
             request.publish.clone().ok_or_else(missing_payload)?;
-        let (bodies, routing_key) = (vec![body], routing_key.unwrap_or_default());
-        let messages = TopicMessages { topic: topic_name, bodies, tags: tag, routing_key };
+        let routing_key = routing_key.unwrap_or_default();
+        let messages =
+            TopicMessages { topic: topic_name, bodies: vec![body], tags: tag, routing_key };
         self.publish_messages(request, messages).await
     }
 
@@ -212,36 +228,34 @@ impl ClientCalls {
         mut messages: TopicMessages,
     ) -> CmqResult<Envelope> {
         messages.topic = self.authorize(Permission::Send, NameKind::Topic, &messages.topic).await?;
+
         let TopicMessages { topic, bodies, tags, routing_key } = &messages;
-        CmqError::ensure(is_queue_name(topic), codes::TOPIC_NAME)?;
+        if !is_queue_name(topic) {
+            return Err(codes::TOPIC_NAME.into());
+        }
         check_batch(bodies)?;
         check_tags(tags, codes::MESSAGE_TAGS, "msgTag")?;
         check_routing_key(routing_key, "routingKey")?;
-        Ok(Envelope {
-            msgids: self.cmq.publish(&self.caller, messages, "").await?,
-            ..reply_to(request)
-        })
+
+        let msgids = self.cmq.publish(&self.caller, messages, "").await?;
+        Ok(Envelope { msgids, ..reply_to(request) })
     }
 
     async fn confirm(&self, request: &Envelope) -> CmqResult<Envelope> {
         let confirm = request.confirm.as_ref().ok_or_else(missing_payload)?;
         let queue = self.authorize(Permission::Send, NameKind::Queue, &confirm.queue_name).await?;
-        CmqError::ensure(
-            (1..=MAX_BATCH).contains(&confirm.item.len()),
-            codes::BATCH_SIZE.about("item"),
-        )?;
-        let are_known =
-            confirm.item.iter().all(|item| matches!(item.state, STATE_COMMIT | STATE_ROLLBACK));
-        CmqError::ensure(are_known, codes::OUT_OF_RANGE.about("state"))?;
-        let decisions: Vec<(u64, bool)> =
-            confirm.item.iter().map(|item| (item.msg_id, item.state == STATE_COMMIT)).collect();
+        check_batch_size(confirm.item.len(), "item")?;
+
+        let decisions = confirm.item.iter().map(decision).collect::<CmqResult<Vec<_>>>()?;
         let results = self.cmq.confirm(&self.caller, &queue, &decisions).await?;
+
         let item = confirm
             .item
             .iter()
             .zip(results)
             .map(|(item, error)| confirm_result(item, error))
             .collect();
+
         let reply = wire::ConfirmReply { queue_name: confirm.queue_name.clone(), item };
         Ok(Envelope { confirm_reply: Some(reply), ..reply_to(request) })
     }
@@ -252,16 +266,29 @@ fn missing_payload() -> CmqError {
     codes::REQUEST.into()
 }
 
+fn decision(item: &wire::ConfirmItem) -> CmqResult<Decision> {
+    match item.state {
+        STATE_COMMIT => Ok(Decision { id: item.msg_id, is_commit: true }),
+        STATE_ROLLBACK => Ok(Decision { id: item.msg_id, is_commit: false }),
+        _ => Err(codes::OUT_OF_RANGE.about("state")),
+    }
+}
+
 fn delay_s(delay: Option<u32>) -> CmqResult<u32> {
-    Some(delay.unwrap_or(0))
-        .filter(|delay| u64::from(*delay) <= MAX_DELAY_S)
-        .ok_or(codes::DELAY.into())
+    let delay_s = delay.unwrap_or(0);
+    if u64::from(delay_s) > MAX_DELAY_S {
+        return Err(codes::DELAY.into());
+    }
+    Ok(delay_s)
 }
 
 /// Whether a send is part of a transaction.
 fn is_half(is_transaction: Option<i32>) -> CmqResult<bool> {
-    CmqError::ensure(is_transaction <= Some(1), codes::OUT_OF_RANGE.about("isTransaction"))?;
-    Ok(is_transaction == Some(1))
+    match is_transaction {
+        None | Some(..=0) => Ok(false),
+        Some(1) => Ok(true),
+        Some(_) => Err(codes::OUT_OF_RANGE.about("isTransaction")),
+    }
 }
 
 /// The time to the first check of a half message, if its producer has chosen one.
@@ -274,19 +301,22 @@ fn first_check_s(first_query_interval: Option<i32>) -> CmqResult<Option<u32>> {
 }
 
 fn check_batch(bodies: &[Bytes]) -> CmqResult<()> {
-    CmqError::ensure((1..=MAX_BATCH).contains(&bodies.len()), codes::BATCH_SIZE.about("msgBody"))?;
+    check_batch_size(bodies.len(), "msgBody")?;
     check_bodies(bodies)
+}
+
+fn check_batch_size(count: usize, parameter: &str) -> CmqResult<()> {
+    if !(1..=MAX_BATCH).contains(&count) {
+        return Err(codes::BATCH_SIZE.about(parameter));
+    }
+    Ok(())
 }
 
 fn poll(queue: &str, count: usize, wait_s: Option<i32>, lease_s: Option<u32>) -> ReceiveParams {
     let wait_s = wait_s.map(|wait| u64::try_from(wait).unwrap_or(0).min(MAX_POLL_S));
     // Clients send a lease of 0 to select the queue's default.
-    ReceiveParams {
-        queue: queue.to_owned(),
-        count,
-        wait_s,
-        lease_s: lease_s.filter(|lease| *lease > 0),
-    }
+    let lease_s = lease_s.filter(|lease| *lease > 0);
+    ReceiveParams { queue: queue.to_owned(), count, wait_s, lease_s }
 }
 
 fn seconds(ms: u64) -> i64 {

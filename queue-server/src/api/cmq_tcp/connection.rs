@@ -17,6 +17,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use prost::Message as _;
+use tercet_machine::Count as _;
 use tercet_net::{
     Budget, BudgetPermit, MIN_COUNTED_RESPONSE_BYTES, PeerInfo, Schema, charge_response,
 };
@@ -26,14 +27,12 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::calls::{ClientCalls, failed, reply_to};
-use super::frame::{self, MAX_ENVELOPE_BYTES, MAX_LOGIN_BYTES};
+use super::frame::{self, HEAD_BYTES, MAX_ENVELOPE_BYTES, MAX_LOGIN_BYTES};
 use super::login::log_in;
 use super::wire::{Envelope, Query};
 use super::{cmd, result};
 use crate::api::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED};
-use crate::api::cmq::{
-    Cmq, CmqError, DisconnectSignal, DueTransactionCheck, RESPONSE_TIMEOUT, codes,
-};
+use crate::api::cmq::{Cmq, DisconnectSignal, DueTransactionCheck, RESPONSE_TIMEOUT, codes};
 use crate::api::limits::WRITE_STALL_TIMEOUT;
 use crate::service::{KeyRing, Origin};
 
@@ -41,10 +40,10 @@ use crate::service::{KeyRing, Origin};
 const MAX_CALLS: usize = 256;
 /// Total size of the requests of the concurrent calls on one connection.
 const MAX_CALL_BYTES: usize = 8 * MAX_ENVELOPE_BYTES;
-/// Responses that are buffered for a client that does not read. Each call has a place for its response
-/// before it starts, so no result waits outside the budget.
+/// Responses that are buffered for a client that does not read. A call starts only when the channel has a free
+/// slot for its response, so no result waits outside the memory budget.
 const MAX_WAITING_RESPONSES: usize = MAX_CALLS + 8;
-/// What a call counts in the request budget besides its frame, until its response is written. This
+/// What a call is charged in the request budget besides its frame, until its response is written. This
 /// covers a response that is too small for the response budget.
 const CALL_BYTES: usize = 2 * 1024 + MIN_COUNTED_RESPONSE_BYTES;
 /// Queues for which one connection receives transaction checks.
@@ -69,8 +68,12 @@ struct FinishedCall {
 static SCHEMA: LazyLock<Schema> =
     LazyLock::new(|| Schema::new(include_bytes!(concat!(env!("OUT_DIR"), "/cmq.bin"))));
 
-/// A request, and its permit from the request budget, if that had room.
-type ChargedRequest = (Envelope, Option<BudgetPermit>);
+struct ChargedRequest {
+    request: Envelope,
+    /// `None` if the request budget was exhausted. The request may then be truncated, and a call is refused.
+    permit: Option<BudgetPermit>,
+}
+
 type InFlight = FuturesUnordered<BoxFuture<'static, FinishedCall>>;
 
 struct Connection {
@@ -87,7 +90,7 @@ struct Connection {
     /// The budget for the unread responses of the connection's key pair. It is empty before the
     /// login, when all responses are too small to count.
     response_budget: Budget,
-    /// Whether a response without a permit may be unwritten. No request is read meanwhile.
+    /// Whether a response without a permit may still be unwritten. No request is read meanwhile.
     has_uncharged_response: bool,
     in_flight: InFlight,
     in_flight_bytes: usize,
@@ -111,6 +114,7 @@ pub(super) async fn serve<S>(
     let reading =
         tercet_runtime::spawn(read_requests(reader, Arc::clone(&request_budget), requests));
     let writing = tercet_runtime::spawn(write_responses(writer, queued));
+
     let (connected, client) = DisconnectSignal::new();
     let mut connection = Connection {
         cmq,
@@ -127,6 +131,7 @@ pub(super) async fn serve<S>(
         in_flight_bytes: 0,
         half_queues: BTreeSet::new(),
     };
+
     let outcome = connection.run(&mut incoming, connected).await;
     reading.abort();
     drop(connection);
@@ -137,8 +142,12 @@ pub(super) async fn serve<S>(
     let _ = writing.await;
 }
 
-/// An unsent response, with the permit of its request.
-type QueuedResponse = (Bytes, Option<BudgetPermit>);
+/// An unsent response.
+struct QueuedResponse {
+    frame: Bytes,
+    /// The permit of its request, which is kept until the response is written.
+    permit: Option<BudgetPermit>,
+}
 
 /// The client reads no more responses.
 struct Disconnected;
@@ -152,23 +161,22 @@ impl Connection {
         let login_deadline = Instant::now() + LOGIN_TIMEOUT;
         let mut checks = self.transaction_checks();
         let mut closing = std::pin::pin!(self.cmq.service.node().shutdown().closing());
+
         loop {
-            let has_room =
+            // Backpressure: a request is read only below the limits on calls, and with a slot for its response.
+            let is_below_limits =
                 self.in_flight.len() < MAX_CALLS && self.in_flight_bytes < MAX_CALL_BYTES;
-            self.has_uncharged_response &= self.responses.capacity() < MAX_WAITING_RESPONSES;
-            let places = if self.has_uncharged_response {
-                MAX_WAITING_RESPONSES
-            } else {
-                self.in_flight.len() + 1
-            };
-            let has_place = self.responses.capacity() >= places;
+            let slots = self.slots_needed();
+            let has_slots = self.responses.capacity() >= slots;
             let responses = self.responses.clone();
+
             let idle_deadline = Instant::now() + IDLE_TIMEOUT;
             let deadline = if self.calls.is_some() { idle_deadline } else { login_deadline };
             // Requests before the login do not extend the login timeout.
             if deadline <= Instant::now() {
                 return Ok(());
             }
+
             tokio::select! {
                 biased;
                 () = &mut closing => break,
@@ -177,8 +185,8 @@ impl Connection {
                         checks = self.transaction_checks();
                     }
                 }
-                place = responses.reserve_many(places), if !has_place => drop(place.map_err(|_| Disconnected)?),
-                request = timeout_at(deadline, incoming.recv()), if has_room && has_place => match request {
+                reserved = responses.reserve_many(slots), if !has_slots => drop(reserved.map_err(|_| Disconnected)?),
+                request = timeout_at(deadline, incoming.recv()), if is_below_limits && has_slots => match request {
                     Ok(Some(request)) => if self.start_call(request).await? {
                         checks = self.transaction_checks();
                     },
@@ -192,6 +200,7 @@ impl Connection {
                 }
             }
         }
+
         // Dropping the sender ends the long polls of this connection. Other calls run to
         // completion.
         drop(connected);
@@ -204,19 +213,32 @@ impl Connection {
         drained.await.unwrap_or(Ok(()))
     }
 
+    /// How many slots of the response channel must be free before the next request is read.
+    fn slots_needed(&mut self) -> usize {
+        let is_all_written = self.responses.capacity() == MAX_WAITING_RESPONSES;
+        if is_all_written {
+            self.has_uncharged_response = false;
+        }
+
+        // No budget limits the uncharged responses, so only one of them may wait at a time.
+        if self.has_uncharged_response { MAX_WAITING_RESPONSES } else { self.in_flight.len() + 1 }
+    }
+
     /// Queues a response. If the response budget is exhausted, the client gets an error with an
     /// unknown outcome instead.
     async fn respond(
         &mut self,
         envelope: &Envelope,
-        of_request: Option<BudgetPermit>,
+        permit: Option<BudgetPermit>,
     ) -> Result<(), Disconnected> {
-        self.has_uncharged_response |= of_request.is_none();
+        self.has_uncharged_response |= permit.is_none();
+
         let frame = frame::write(envelope).ok_or(Disconnected)?;
-        let frame = charge_response(frame, &self.response_budget)
-            .or_else(|| frame::write(&failed(envelope, &codes::UNKNOWN.into())))
-            .ok_or(Disconnected)?;
-        self.responses.send((frame, of_request)).await.map_err(|_| Disconnected)
+        let frame = match charge_response(frame, &self.response_budget) {
+            Some(frame) => frame,
+            None => frame::write(&failed(envelope, &codes::UNKNOWN.into())).ok_or(Disconnected)?,
+        };
+        self.responses.send(QueuedResponse { frame, permit }).await.map_err(|_| Disconnected)
     }
 
     /// Sends the response of a finished call. Returns `true` if it added the connection's first
@@ -224,42 +246,45 @@ impl Connection {
     /// added, because cancelling it would lose checks that were already counted. The next poll
     /// includes the new queues.
     async fn finish_call(&mut self, finished: FinishedCall) -> Result<bool, Disconnected> {
-        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(finished.bytes);
+        self.in_flight_bytes.decrease(finished.bytes);
         if let Some(envelope) = &finished.envelope {
             self.respond(envelope, finished.permit).await?;
         }
-        let half_queue = finished.half_queue.filter(|_| self.half_queues.len() < MAX_HALF_QUEUES);
-        let is_first = self.half_queues.is_empty() && half_queue.is_some();
-        self.half_queues.extend(half_queue);
+
+        let Some(queue) = finished.half_queue else { return Ok(false) };
+        let is_first = self.half_queues.is_empty();
+        if self.half_queues.len() < MAX_HALF_QUEUES {
+            self.half_queues.insert(queue);
+        }
         Ok(is_first)
     }
 
     /// Starts a call. If it finishes at once, returns the result of [`Self::finish_call`].
-    async fn start_call(
-        &mut self,
-        (request, permit): ChargedRequest,
-    ) -> Result<bool, Disconnected> {
+    async fn start_call(&mut self, charged: ChargedRequest) -> Result<bool, Disconnected> {
+        let ChargedRequest { request, permit } = charged;
         match (request.cmd, self.calls.clone()) {
-            (cmd::HEARTBEAT, _) => self.respond(&reply_to(&request), permit).await,
+            (cmd::HEARTBEAT, _) => self.respond(&reply_to(&request), permit).await?,
             (cmd::AUTH, Some(_)) => {
                 let result = Some(result::LOGGED_IN_BEFORE);
-                self.respond(&Envelope { result, ..reply_to(&request) }, permit).await
+                self.respond(&Envelope { result, ..reply_to(&request) }, permit).await?;
             }
-            (cmd::AUTH, None) => self.log_in(request).await,
-            (_, None) => self.respond(&failed(&request, &codes::NOT_LOGGED_IN.into()), None).await,
+            (cmd::AUTH, None) => self.log_in(request).await?,
+            (_, None) => {
+                self.respond(&failed(&request, &codes::NOT_LOGGED_IN.into()), None).await?;
+            }
             (_, Some(calls)) => {
                 let bytes = request.encoded_len();
                 self.in_flight_bytes += bytes;
                 let mut call = run_call(request, calls, bytes, permit);
+
                 // The future proposes its command when it is first polled. Polling it here, before
                 // the next request is read, keeps the proposals in request order.
                 match (&mut call).now_or_never() {
                     Some(finished) => return self.finish_call(finished).await,
                     None => self.in_flight.push(call),
                 }
-                Ok(())
             }
-        }?;
+        }
         Ok(false)
     }
 
@@ -267,35 +292,37 @@ impl Connection {
         let Some(auth) = request.auth.take() else {
             return self.respond(&failed(&request, &codes::REQUEST.into()), None).await;
         };
+
         let origin = Origin {
             protocol: "cmq-tcp",
             address: self.peer.address.map(|peer| peer.ip()),
             has_tls: self.peer.has_tls,
             request_id: CallId::number(request.request_id()),
         };
-        let log_failure =
-            |error: &CmqError| self.keys.log_failure(origin, &auth.secret_id, &error.text);
-        match log_in(&auth, &self.keys, origin).inspect_err(log_failure) {
-            Ok(caller) => {
-                self.peer.protection.for_client(caller.name());
-                let _ = self.request_budget.set(self.budgets.requests(&caller));
-                let (cmq, client) = (self.cmq.clone(), self.client.clone());
-                self.response_budget = self.budgets.responses(&caller);
-                self.calls = Some(ClientCalls { cmq, caller, client });
-                self.respond(&reply_to(&request), None).await
+        let caller = match log_in(&auth, &self.keys, origin) {
+            Ok(caller) => caller,
+            Err(error) => {
+                self.keys.log_failure(origin, &auth.secret_id, &error.text);
+                return self.respond(&failed(&request, &error), None).await;
             }
-            Err(error) => self.respond(&failed(&request, &error), None).await,
-        }
+        };
+
+        self.peer.protection.for_client(caller.name());
+        let _ = self.request_budget.set(self.budgets.requests(&caller));
+        self.response_budget = self.budgets.responses(&caller);
+        self.calls =
+            Some(ClientCalls { cmq: self.cmq.clone(), caller, client: self.client.clone() });
+        self.respond(&reply_to(&request), None).await
     }
 
     /// Waits for transaction checks for the producer on this connection.
     fn transaction_checks(&self) -> BoxFuture<'static, Vec<DueTransactionCheck>> {
-        let queues: Vec<String> = self.half_queues.iter().cloned().collect();
-        let Some(ClientCalls { cmq, caller, .. }) =
-            self.calls.clone().filter(|_| !queues.is_empty())
-        else {
-            return Box::pin(futures::future::pending());
+        let ClientCalls { cmq, caller, .. } = match &self.calls {
+            Some(calls) if !self.half_queues.is_empty() => calls.clone(),
+            _ => return Box::pin(futures::future::pending()),
         };
+        let queues: Vec<String> = self.half_queues.iter().cloned().collect();
+
         Box::pin(async move {
             let due_checks = cmq.transaction_checks(&caller, &queues).await.unwrap_or_default();
             if due_checks.is_empty() {
@@ -310,10 +337,9 @@ impl Connection {
         due_checks: Vec<DueTransactionCheck>,
     ) -> Result<(), Disconnected> {
         for DueTransactionCheck { queue, id } in due_checks {
-            let query = Query { queue_name: queue, msg_id: id };
-            let (seqno, cmd) = (0, cmd::QUERY);
-            self.respond(&Envelope { seqno, cmd, query: Some(query), ..Envelope::default() }, None)
-                .await?;
+            let query = Some(Query { queue_name: queue, msg_id: id });
+            let envelope = Envelope { seqno: 0, cmd: cmd::QUERY, query, ..Envelope::default() };
+            self.respond(&envelope, None).await?;
         }
         Ok(())
     }
@@ -332,53 +358,63 @@ fn run_call(
             Some(_) => calls.handle(&request).await,
             None => failed(&request, &codes::THROTTLED.because(REQUEST_BUDGET_EXHAUSTED)),
         };
-        let half_queue = half_queue(&request).filter(|_| envelope.result == Some(0));
+
+        let half_queue = if envelope.result == Some(0) { half_queue(&request) } else { None };
         let is_oneway = request.is_oneway.is_some_and(|is_oneway| is_oneway != 0);
-        FinishedCall { envelope: (!is_oneway).then_some(envelope), bytes, half_queue, permit }
+        let envelope = if is_oneway { None } else { Some(envelope) };
+        FinishedCall { envelope, bytes, half_queue, permit }
     })
 }
 
 /// The queue to which a request sends half messages, if it does.
 fn half_queue(request: &Envelope) -> Option<String> {
-    let from_send = request
-        .send
-        .as_ref()
-        .filter(|send| send.is_transaction == Some(1))
-        .map(|send| &send.queue_name);
-    let from_batch = request
-        .batch_send
-        .as_ref()
-        .filter(|send| send.is_transaction == Some(1))
-        .map(|send| &send.queue_name);
-    from_send.or(from_batch).cloned()
+    match (&request.send, &request.batch_send) {
+        (Some(send), _) if send.is_transaction == Some(1) => Some(send.queue_name.clone()),
+        (_, Some(batch)) if batch.is_transaction == Some(1) => Some(batch.queue_name.clone()),
+        _ => None,
+    }
 }
 
-/// A request that finds no room in the budget is read only as far as its refusal needs.
+/// Reads the next request. If it exceeds the budget, only as much of it is kept as its refusal needs.
 async fn read_request(
     stream: &mut (impl AsyncRead + Unpin),
     budget: &OnceLock<Budget>,
 ) -> Result<Option<ChargedRequest>, Error> {
-    let admit = |head| match budget.get() {
-        Some(budget) => frame::body_bytes(head, MAX_ENVELOPE_BYTES)
-            .map(|length| (length, budget.hold(length + CALL_BYTES))),
-        None => frame::body_bytes(head, MAX_LOGIN_BYTES)
-            .map(|length| (length, Budget::new(usize::MAX).hold(0))),
-    };
-    let Some((body, permit)) = frame::read(stream, IDLE_TIMEOUT, admit).await? else {
-        return Ok(None);
-    };
-    let envelope = SCHEMA.find(".cmq.Envelope");
-    let decoding = envelope.and_then(|kind| kind.inspect(&body, 2 * MAX_ENVELOPE_BYTES));
-    let permit = permit
-        .zip(decoding)
-        .and_then(|(mut permit, decoding)| permit.grow(decoding.bytes).then_some(permit));
-    if permit.is_some() {
-        return Ok(Some((frame::envelope(body)?, permit)));
+    let frame = frame::read(stream, IDLE_TIMEOUT, |head| reserve_frame(head, budget)).await?;
+    let Some((body, permit)) = frame else { return Ok(None) };
+
+    // The memory of the decoded request is charged before it is decoded.
+    let envelope_type = SCHEMA.find(".cmq.Envelope");
+    let decoding = envelope_type.and_then(|kind| kind.inspect(&body, 2 * MAX_ENVELOPE_BYTES));
+    if let Some(mut permit) = permit
+        && let Some(decoding) = decoding
+        && permit.grow(decoding.bytes)
+    {
+        return Ok(Some(ChargedRequest { request: frame::envelope(body)?, permit: Some(permit) }));
     }
-    // The number and the command of a request come first, and survive the error at the cut.
-    let mut start = Envelope::default();
-    let _ = start.merge(&body[..body.len().min(MAX_LOGIN_BYTES)]);
-    Ok(Some((start, None)))
+
+    // The number and the command of a request come first, so they are decoded before the truncation fails.
+    let mut request = Envelope::default();
+    let _ = request.merge(&body[..body.len().min(MAX_LOGIN_BYTES)]);
+    Ok(Some(ChargedRequest { request, permit: None }))
+}
+
+/// Returns the size of the envelope that follows `head`, and a permit for it if the budget allows. Before the
+/// login there is no budget, and only small frames are accepted.
+fn reserve_frame(
+    head: [u8; HEAD_BYTES],
+    budget: &OnceLock<Budget>,
+) -> Result<(usize, Option<BudgetPermit>), Error> {
+    match budget.get() {
+        Some(budget) => {
+            let length = frame::body_bytes(head, MAX_ENVELOPE_BYTES)?;
+            Ok((length, budget.try_reserve(length + CALL_BYTES)))
+        }
+        None => {
+            let length = frame::body_bytes(head, MAX_LOGIN_BYTES)?;
+            Ok((length, Budget::new(usize::MAX).try_reserve(0)))
+        }
+    }
 }
 
 async fn read_requests(
@@ -406,7 +442,7 @@ async fn write_responses(
     mut stream: impl AsyncWrite + Unpin,
     mut queued: mpsc::Receiver<QueuedResponse>,
 ) {
-    while let Some((frame, _permit)) = queued.recv().await {
+    while let Some(QueuedResponse { frame, permit: _permit }) = queued.recv().await {
         let written = timeout(WRITE_STALL_TIMEOUT, async {
             stream.write_all(&frame).await?;
             stream.flush().await?;
@@ -416,6 +452,7 @@ async fn write_responses(
             return;
         }
     }
+
     // If this fails the client notices the end of the connection anyway.
     let _ = stream.shutdown().await;
 }

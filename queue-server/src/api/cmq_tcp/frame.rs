@@ -44,13 +44,16 @@ pub(super) async fn read<P>(
     if bytes_read == 0 {
         return Ok(None);
     }
+
     let rest = async {
         let (_, missing) = head.split_at_mut(bytes_read);
         stream.read_exact(missing).await?;
         let (length, permit) = admit(head)?;
-        let mut body =
-            BytesMut::zeroed(if permit.is_some() { length } else { length.min(MAX_LOGIN_BYTES) });
+
+        let kept_bytes = if permit.is_some() { length } else { length.min(MAX_LOGIN_BYTES) };
+        let mut body = BytesMut::zeroed(kept_bytes);
         stream.read_exact(&mut body).await?;
+
         if body.len() < length {
             let mut rest = (&mut *stream).take((length - body.len()) as u64);
             tokio::io::copy(&mut rest, &mut tokio::io::sink()).await?;
@@ -65,14 +68,21 @@ pub(super) async fn read<P>(
 pub(super) fn body_bytes(head: [u8; HEAD_BYTES], limit: usize) -> Result<usize, Error> {
     let [magic_0, magic_1, length @ ..] = head;
     let length = u32::from_le_bytes(length) as usize;
-    let length = length.checked_sub(HEAD_BYTES).filter(|_| (magic_0, magic_1) == (0, 0));
-    let length = length.ok_or_else(|| invalid_data("not a frame"))?;
-    if length > limit { Err(invalid_data("the frame is too large")) } else { Ok(length) }
+    if [magic_0, magic_1] != [0, 0] || length < HEAD_BYTES {
+        return Err(invalid_data("not a frame"));
+    }
+
+    let body_bytes = length - HEAD_BYTES;
+    if body_bytes > limit {
+        return Err(invalid_data("the frame is too large"));
+    }
+    Ok(body_bytes)
 }
 
 /// Decodes the envelope of a frame.
 pub(super) fn envelope(body: Bytes) -> Result<Envelope, Error> {
-    Envelope::decode(body).map_err(|_| invalid_data("not an envelope"))
+    Envelope::decode(body)
+        .map_err(|error| Error::new(ErrorKind::InvalidData, format!("not an envelope: {error}")))
 }
 
 /// Encodes an envelope as a frame. Returns `None` if it is too large.

@@ -12,7 +12,8 @@ use crate::service::KeyRing;
 
 /// Accepts and serves connections until the shutdown.
 pub(crate) async fn serve_tcp(
-    (listener, acceptor): (TcpListener, Acceptor),
+    listener: TcpListener,
+    acceptor: Acceptor,
     limiter: ConnectionLimiter,
     cmq: Cmq,
     keys: Arc<KeyRing>,

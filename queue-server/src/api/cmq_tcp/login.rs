@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::wire::Auth;
-use crate::api::cmq::{CmqError, CmqResult, authentication_error, codes};
+use crate::api::cmq::{CmqResult, authentication_error, codes};
 use crate::api::cmq_http::is_valid_hmac;
 use crate::service::{Caller, KeyRing, Origin};
 
@@ -19,13 +19,22 @@ pub(super) fn log_in(auth: &Auth, keys: &Arc<KeyRing>, origin: Origin) -> CmqRes
     if keys.accepts_any_key() {
         return Ok(Caller::keyless("dev", origin));
     }
+
     let Auth { secret_id, client_id, signature, signature_method } = auth;
-    CmqError::ensure(secret_id.starts_with("AKID"), codes::SECRET_ID)?;
-    CmqError::ensure(client_id.len() <= MAX_CLIENT_ID_BYTES, codes::SIGNATURE)?;
+    if !secret_id.starts_with("AKID") {
+        return Err(codes::SECRET_ID.into());
+    }
+    if client_id.len() > MAX_CLIENT_ID_BYTES {
+        return Err(codes::SIGNATURE.into());
+    }
+
     let signature = STANDARD.decode(signature).map_err(|_| codes::SIGNATURE)?;
-    let (text, is_sha256) = (format!("{client_id}{secret_id}"), signature_method == "HmacSHA256");
-    let is_proof = |secret: &str| is_valid_hmac(secret, &text, &signature, is_sha256);
-    keys.authenticate(origin, secret_id, is_proof).map_err(authentication_error)
+    let text = format!("{client_id}{secret_id}");
+    let is_sha256 = signature_method == "HmacSHA256";
+    keys.authenticate(origin, secret_id, |secret| {
+        is_valid_hmac(secret, &text, &signature, is_sha256)
+    })
+    .map_err(authentication_error)
 }
 
 #[cfg(test)]

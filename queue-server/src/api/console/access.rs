@@ -67,11 +67,14 @@ impl AccessControl {
         let caller = if self.keys.accepts_any_key() {
             (Caller::keyless("dev", origin), None)
         } else if self.is_keyless_loopback {
-            is_own_host(header_text(headers, "host")).then_some(()).ok_or(Denied::ForeignHost)?;
+            if !is_own_host(header_text(headers, "host")) {
+                return Err(Denied::ForeignHost);
+            }
             (Caller::keyless("loopback", origin), None)
         } else {
             self.check_key(headers, origin)?
         };
+
         if !matches!(*method, Method::GET | Method::HEAD) {
             check_origin(headers)?;
         }
@@ -80,13 +83,14 @@ impl AccessControl {
 
     /// Checks a POST that asks for a credential, and so has none.
     pub(super) fn check_sign_in(&self, headers: &HeaderMap) -> Result<(), Denied> {
-        self.check_encryption(headers).and_then(|()| check_origin(headers))
+        self.check_encryption(headers)?;
+        check_origin(headers)
     }
 
     fn check_encryption(&self, headers: &HeaderMap) -> Result<(), Denied> {
         let is_encrypted =
             self.is_encrypted || header_text(headers, "x-forwarded-proto") == "https";
-        is_encrypted.then_some(()).ok_or(Denied::Unencrypted)
+        if is_encrypted { Ok(()) } else { Err(Denied::Unencrypted) }
     }
 
     fn check_key(
@@ -95,13 +99,18 @@ impl AccessControl {
         origin: Origin,
     ) -> Result<(Caller, Option<Credentials>), Denied> {
         self.check_encryption(headers)?;
+
         let credentials =
             Credentials::from_header(header_text(headers, header::AUTHORIZATION.as_str()));
         let credentials = credentials.ok_or(Denied::NoKey)?;
-        let caller = self.keys.authenticate_secret(origin, &credentials);
-        let log_failure =
-            |error: &KeyError| self.keys.log_failure(origin, credentials.id(), &error.to_string());
-        Ok((caller.inspect_err(log_failure).map_err(Denied::Key)?, Some(credentials)))
+
+        match self.keys.authenticate_secret(origin, &credentials) {
+            Ok(caller) => Ok((caller, Some(credentials))),
+            Err(error) => {
+                self.keys.log_failure(origin, credentials.id(), &error.to_string());
+                Err(Denied::Key(error))
+            }
+        }
     }
 }
 
@@ -119,6 +128,7 @@ fn check_origin(headers: &HeaderMap) -> Result<(), Denied> {
     if !is_same_origin || !matches!(site, "" | "same-origin") {
         return Err(Denied::Origin);
     }
+
     let content_type =
         header_text(headers, "content-type").split(';').next().unwrap_or_default().trim();
     if content_type == "application/json" { Ok(()) } else { Err(Denied::ContentType) }

@@ -1,11 +1,11 @@
-//! The first page: the problems and the fullest queues, among those that the caller may read.
+//! The console's start page: the problems and the fullest queues, among those that the caller may read.
 
 use std::cmp::Reverse;
 
 use axum::{Extension, Json};
 use futures::future::join;
 use serde_json::{Value, json};
-use tercet_proto::admin::v1::{ListProblemsRequest, Problem, QueueOverview};
+use tercet_proto::admin::v1::{ListProblemsRequest, Problem};
 
 use super::limits::{FULLEST_QUEUES, MAX_ROWS};
 use super::request::{Authenticated, JsonResult};
@@ -15,16 +15,20 @@ pub(super) async fn show(Extension(console): Authenticated) -> JsonResult {
     let (list, mut queues) =
         join(console.call(ListProblemsRequest::default()), cluster::queues(&console)).await;
     let list = list?;
+
     queues.sort_by_key(|queue| Reverse(queue.visible + queue.leased));
-    let sum = |count: fn(&QueueOverview) -> u64| queues.iter().map(count).sum::<u64>();
+    let fullest: Vec<Value> = queues.iter().take(FULLEST_QUEUES).map(convert::overview).collect();
+    let problems: Vec<Value> =
+        list.problems.iter().take(MAX_ROWS as usize).map(problem_json).collect();
+
     Ok(Json(json!({
-        "problems": list.problems.iter().take(MAX_ROWS as usize).map(problem_json).collect::<Vec<_>>(),
+        "problems": problems,
         "problems_total": list.total,
-        "fullest": queues.iter().take(FULLEST_QUEUES).map(convert::overview).collect::<Vec<_>>(),
+        "fullest": fullest,
         "queues": queues.len(),
-        "visible": sum(|queue| queue.visible),
-        "leased": sum(|queue| queue.leased),
-        "delayed": sum(|queue| queue.delayed),
+        "visible": queues.iter().map(|queue| queue.visible).sum::<u64>(),
+        "leased": queues.iter().map(|queue| queue.leased).sum::<u64>(),
+        "delayed": queues.iter().map(|queue| queue.delayed).sum::<u64>(),
     })))
 }
 

@@ -1,5 +1,5 @@
 //! The attributes of a queue, as the page shows and edits them. Both directions have the same
-//! fields. Those with a single value follow from [`ATTRIBUTES`].
+//! fields. Those with a single value are derived from [`ATTRIBUTES`].
 
 use std::collections::BTreeMap;
 
@@ -48,36 +48,40 @@ pub(super) struct AttributesForm {
     single_values: BTreeMap<String, Value>,
 }
 
+impl DeadLetterForm {
+    fn into_policy(self) -> DeadLetterPolicy {
+        let count = match UNITS.iter().find(|(name, _)| *name == self.unit) {
+            Some((_, count)) => *count,
+            None => DeadLetterCount::Unspecified,
+        };
+        DeadLetterPolicy { queue: self.queue, count: count.into(), max_times: self.max_times }
+    }
+}
+
 impl AttributesForm {
     pub(super) fn parse(self) -> Result<QueueAttributes, ConsoleError> {
-        self.parse_texts().map_err(|text| ConsoleError::invalid(&text))
-    }
-
-    fn parse_texts(self) -> Result<QueueAttributes, String> {
-        let dead_letter = self.dead_letter.map(|DeadLetterForm { queue, unit, max_times }| {
-            let count = UNITS.iter().find(|(name, _)| *name == unit);
-            let count = count.map_or(DeadLetterCount::Unspecified, |(_, count)| *count);
-            DeadLetterPolicy { queue, count: count.into(), max_times }
-        });
+        let dead_letter = self.dead_letter.map(DeadLetterForm::into_policy);
         let transaction = self.transaction.map(|TransactionForm { first_check_s, max_checks }| {
             TransactionPolicy { first_check_s, max_checks }
         });
-        let tenants = self.tenants.into_iter().map(|(name, text)| Ok((name, text.parse()?)));
-        let tenants = tenants.collect::<Result<_, String>>()?;
-        let mut queue =
-            QueueAttributes { dead_letter, transaction, tenants, ..QueueAttributes::default() };
+        let mut queue = QueueAttributes { dead_letter, transaction, ..QueueAttributes::default() };
+
+        for (name, limits) in self.tenants {
+            queue.tenants.insert(name, limits.parse()?);
+        }
+
         for (name, value) in self.single_values {
-            let attribute = ATTRIBUTES.iter().find(|attribute| attribute.json_name == name);
-            let attribute =
-                attribute.ok_or_else(|| format!("a queue has no attribute {name:?}"))?;
-            match (value, &attribute.field) {
-                (Value::Null, _) => {}
-                (Value::String(text), _) => attribute.set(&mut queue, &text)?,
-                (seconds, Field::Seconds(_)) => {
-                    attribute.set(&mut queue, &format!("{seconds}s"))?;
-                }
-                (other, _) => attribute.set(&mut queue, &other.to_string())?,
-            }
+            let Some(attribute) = ATTRIBUTES.iter().find(|attribute| attribute.json_name == name)
+            else {
+                return Err(ConsoleError::invalid(&format!("a queue has no attribute {name:?}")));
+            };
+            let text = match (value, &attribute.field) {
+                (Value::Null, _) => continue,
+                (Value::String(text), _) => text,
+                (seconds, Field::Seconds(_)) => format!("{seconds}s"),
+                (other, _) => other.to_string(),
+            };
+            attribute.set(&mut queue, &text)?;
         }
         Ok(queue)
     }
@@ -126,11 +130,13 @@ pub(super) fn to_json(attributes: &QueueAttributes) -> Value {
         |policy| json!({"first_check_s": policy.first_check_s, "max_checks": policy.max_checks}),
     );
     let tenants = attributes.tenants.iter().map(|(name, limits)| (name, limits.to_string()));
+
     let mut shown = json!({
         "dead_letter": dead_letter,
         "transaction": transaction,
         "tenants": tenants.collect::<BTreeMap<_, _>>(),
     });
+
     for attribute in ATTRIBUTES {
         shown[attribute.json_name] =
             attribute.get(attributes).as_ref().map_or(Value::Null, value_to_json);

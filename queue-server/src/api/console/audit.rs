@@ -33,6 +33,7 @@ pub(super) async fn run(Extension(console): Authenticated) -> JsonResult {
         .audit
         .try_lock()
         .map_err(|_| ConsoleError::unavailable("an audit is running; try again later"))?;
+
     let shards = compare_replicas(&console).await;
     Ok(Json(json!({"now_ms": super::cluster::now_ms(&console), "shards": shards})))
 }
@@ -47,24 +48,29 @@ async fn compare_replicas(console: &ConsoleRequest) -> Vec<Value> {
         Some((node.to_string(), channel))
     });
     let nodes: replica_check::Nodes = nodes.collect();
+
     let shards = replica_check::compare(&nodes, AUDIT_TIMEOUT).await.unwrap_or_else(|error| {
-        tracing::warn!(error, "cannot compare the replicas");
+        tracing::warn!(%error, "cannot compare the replicas");
         BTreeMap::new()
     });
     shards.iter().map(|(shard, hashes)| shard_json(*shard, hashes)).collect()
 }
 
 fn shard_json(shard: u32, hashes: &ShardHashes) -> Value {
-    let replica = |(node, answer): (&String, &ReplicaHash)| match answer {
+    let replicas: Vec<Value> =
+        hashes.replicas.iter().map(|(node, answer)| replica_json(node, answer, hashes)).collect();
+    json!({"shard": shard, "result": comparison_result(hashes), "replicas": replicas})
+}
+
+fn replica_json(node: &str, answer: &ReplicaHash, hashes: &ShardHashes) -> Value {
+    match answer {
         ReplicaHash::Hash(hash) => {
             json!({"node": node, "index": hashes.index, "hash": to_hex(hash)})
         }
         ReplicaHash::NotCompared(_) | ReplicaHash::Unreachable(_) => {
             json!({"node": node, "index": 0, "hash": ""})
         }
-    };
-    let replicas: Vec<Value> = hashes.replicas.iter().map(replica).collect();
-    json!({"shard": shard, "result": comparison_result(hashes), "replicas": replicas})
+    }
 }
 
 #[cfg(test)]

@@ -24,6 +24,7 @@ pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
     cluster["is_test_server"] = json!(console.is_test_server);
     cluster["name"] = json!(console.cluster_name);
     cluster["public_url"] = json!(console.public_url);
+
     if !console.caller.may(Permission::Read, "") {
         for field in ["reasons", "warnings", "outbox"] {
             cluster[field] = json!([]);
@@ -43,12 +44,14 @@ async fn snapshot(console: &ConsoleRequest) -> Value {
     {
         return snapshot.clone();
     }
+
     let views = node_view::poll_nodes(&console.service, PEER_TIMEOUT).await;
     let health = node_view::health_report(&views);
     let shards = node_view::shards(&views);
     let (_, outbox) = service::overview(&console.service, PEER_TIMEOUT).await;
     let backlogs = outbox.iter().filter(|pair| pair.waiting > 0).map(backlog_json);
     let backlogs: Vec<Value> = backlogs.collect();
+
     let mut hosts = NodeHosts::new();
     for view in &views {
         hosts.insert(&view.node.to_string(), &view.grpc);
@@ -74,7 +77,10 @@ async fn snapshot(console: &ConsoleRequest) -> Value {
 pub(super) fn now_ms(console: &ConsoleRequest) -> u64 {
     let directory = console.service.node().directory();
     let now = directory.and_then(|directory| directory.current_time().ok());
-    now.map_or_else(|| console.service.node().replica().clock().now_ms(), |now| now.0)
+    match now {
+        Some(now) => now.0,
+        None => console.service.node().replica().clock().now_ms(),
+    }
 }
 
 fn backup_json(backup: &BackupHealth) -> Value {
@@ -83,9 +89,15 @@ fn backup_json(backup: &BackupHealth) -> Value {
 
 fn node_json(view: &NodeView, hosts: &NodeHosts) -> Value {
     let number = view.node.to_string();
-    let mut node = json!({"node": number, "name": hosts.name(&number), "grpc": view.grpc, "is_up": view.status.is_ok()});
+    let mut node = json!({
+        "node": number,
+        "name": hosts.name(&number),
+        "grpc": view.grpc,
+        "is_up": view.status.is_ok(),
+    });
+
     let details = match &view.status {
-        Err(error) => json!({"error": error}),
+        Err(error) => json!({"error": error.to_string()}),
         Ok(status) => {
             let fsync = status.fsync.unwrap_or_default();
             json!({
@@ -98,6 +110,7 @@ fn node_json(view: &NodeView, hosts: &NodeHosts) -> Value {
             })
         }
     };
+
     if let (Value::Object(node), Value::Object(details)) = (&mut node, details) {
         node.extend(details);
     }
@@ -106,30 +119,38 @@ fn node_json(view: &NodeView, hosts: &NodeHosts) -> Value {
 
 fn shard_json(views: &[NodeView], id: u32) -> Value {
     let leader = node_view::leader(views, id);
-    let committed = leader.map_or(0, |(_, replica)| replica.committed_index);
+    let committed = leader.map(|(_, replica)| replica.committed_index);
     let any_replica = views.iter().find_map(|view| view.replica(id));
-    let replica = |view: &NodeView| {
-        let replica = view.replica(id)?;
-        Some(json!({
-            "node": view.node.to_string(),
-            "role": role_name(replica.role()),
-            "term": replica.term,
-            "last": replica.last_index,
-            "applied": replica.applied_index,
-            "lag": leader.map(|_| committed.saturating_sub(replica.applied_index)),
-            "halted": replica.halted,
-            "repairing": replica.repairing,
-        }))
-    };
+    let replicas: Vec<Value> =
+        views.iter().filter_map(|view| replica_json(view, id, committed)).collect();
+
     json!({
         "shard": id,
         "kind": any_replica.map_or("", |replica| kind_name(replica.kind())),
         "leader": leader.map(|(node, _)| node.to_string()),
         "term": leader.map_or(0, |(_, replica)| replica.term),
-        "committed": committed,
+        "committed": committed.unwrap_or(0),
         "members": node_view::members(views, id).iter().map(u64::to_string).collect::<Vec<_>>(),
-        "replicas": views.iter().filter_map(replica).collect::<Vec<_>>(),
+        "replicas": replicas,
     })
+}
+
+/// A node's replica of a shard, if it has one. `committed` is the leader's commit index, if there is a leader.
+fn replica_json(view: &NodeView, shard: u32, committed: Option<u64>) -> Option<Value> {
+    let replica = view.replica(shard)?;
+    // The nodes answer at different times, so a replica may be ahead of the leader's index.
+    let lag = committed.map(|committed| committed.saturating_sub(replica.applied_index));
+
+    Some(json!({
+        "node": view.node.to_string(),
+        "role": role_name(replica.role()),
+        "term": replica.term,
+        "last": replica.last_index,
+        "applied": replica.applied_index,
+        "lag": lag,
+        "halted": replica.halted,
+        "repairing": replica.repairing,
+    }))
 }
 
 fn backlog_json(pair: &OutboxBacklog) -> Value {

@@ -53,23 +53,21 @@ fn state_name(state: MessageState) -> &'static str {
 
 /// The beginning of a body as text, or as hex if it is not printable.
 pub(super) fn body(body: &[u8], max_bytes: usize) -> Value {
-    let text = std::str::from_utf8(body).ok();
-    let is_printable = |text: &&str| {
-        !text
-            .chars()
-            .any(|character| character.is_control() && !matches!(character, '\n' | '\r' | '\t'))
-    };
-    match text.filter(is_printable) {
-        Some(text) => {
+    match std::str::from_utf8(body) {
+        Ok(text) if is_printable(text) => {
             let end = text.floor_char_boundary(max_bytes);
             json!({"text": text.get(..end), "bytes": body.len(), "is_truncated": end < body.len()})
         }
-        None => {
+        _ => {
             let end = body.len().min(max_bytes / 2);
             let digits = to_hex(body.get(..end).unwrap_or_default());
             json!({"hex": digits, "bytes": body.len(), "is_truncated": end < body.len()})
         }
     }
+}
+
+fn is_printable(text: &str) -> bool {
+    text.chars().all(|character| !character.is_control() || matches!(character, '\n' | '\r' | '\t'))
 }
 
 /// Where a dead-lettered or redriven message came from, and why it was moved.
@@ -82,6 +80,7 @@ fn origin(origin: &Origin) -> Value {
         DeadLetterCount::Expired => "expired",
         DeadLetterCount::Unspecified => "moved by an operator",
     };
+
     json!({
         "queue": origin.queue,
         "is_dead_letter": !origin.redriven,
@@ -110,6 +109,10 @@ pub(super) fn message(peeked: &PeekedMessage, max_body_bytes: usize) -> Value {
         let value = body(&attribute.value, max_body_bytes);
         json!({"name": attribute.name, "value": value})
     });
+    let published = message.published.as_ref().map(|published| {
+json!({"topic": published.topic, "id": published.message_id, "tags": published.tags})
+});
+
     json!({
         "id": message.message_id,
         "queue": peeked.queue,
@@ -127,9 +130,7 @@ pub(super) fn message(peeked: &PeekedMessage, max_body_bytes: usize) -> Value {
         "tenant": message.tenant,
         "message_group": message.group,
         "origin": message.origin.as_deref().map(origin),
-        "published": message.published.as_ref().map(|published| json!({
-            "topic": published.topic, "id": published.message_id, "tags": published.tags,
-        })),
+        "published": published,
     })
 }
 
@@ -149,7 +150,8 @@ pub(super) fn event(event: &MessageEvent) -> Value {
 
 /// Hides all but the last four digits.
 fn mask_digits(digits: &str) -> String {
-    format!("…{}", digits.get(digits.len().saturating_sub(4)..).unwrap_or_default())
+    let start = digits.len().saturating_sub(4);
+    format!("…{}", digits.get(start..).unwrap_or_default())
 }
 
 pub(super) fn overview(queue: &QueueOverview) -> Value {
@@ -207,7 +209,7 @@ pub(super) fn queue(reply: &GetQueueReply) -> Value {
         "attributes": reply.attributes.as_ref().map(attributes::to_json),
         "attribute_fields": attributes::form_fields(),
         "metadata": reply.attributes.as_ref().map(|attributes| &attributes.metadata),
-        "overrides": reply.overrides.iter().map(overridden).collect::<Vec<_>>(),
+        "overrides": reply.overrides.iter().map(override_entry).collect::<Vec<_>>(),
         "paused": reply.is_paused(""),
         "paused_tenants": reply.paused_tenants(),
         "counters": reply.counters.as_ref().map(counters),
@@ -219,7 +221,7 @@ pub(super) fn queue(reply: &GetQueueReply) -> Value {
     })
 }
 
-fn overridden(Override { tenant, name, value, until_ms, .. }: &Override) -> Value {
+fn override_entry(Override { tenant, name, value, until_ms, .. }: &Override) -> Value {
     json!({"tenant": tenant, "name": name, "value": value, "until_ms": until_ms})
 }
 
@@ -228,6 +230,7 @@ pub(super) fn redrive(job: &GetRedriveReply) -> Value {
     if job.none {
         return Value::Null;
     }
+
     json!({
         "is_ended": job.ended,
         "is_stopped": job.stopped || job.failed,
@@ -261,6 +264,7 @@ pub(super) fn subscription(name: &str, reply: &GetSubscriptionReply) -> Value {
         Some(Endpoint::Url(url)) => ("url", url),
         None => ("", String::new()),
     };
+
     json!({
         "name": name,
         "kind": kind,

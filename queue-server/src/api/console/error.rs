@@ -5,6 +5,8 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
+use tercet_proto::controls::SettingError;
+use tercet_proto::ids::InvalidMessageId;
 use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::{Code, Status};
 
@@ -34,6 +36,18 @@ impl ConsoleError {
     /// The request is refused by the console, not by the service.
     pub(super) fn refused(status: StatusCode, text: &str) -> Self {
         Self { status, outcome: "refused", number: 0, text: text.to_owned() }
+    }
+}
+
+impl From<SettingError> for ConsoleError {
+    fn from(error: SettingError) -> Self {
+        Self::invalid(&error.to_string())
+    }
+}
+
+impl From<InvalidMessageId> for ConsoleError {
+    fn from(error: InvalidMessageId) -> Self {
+        Self::invalid(&error.to_string())
     }
 }
 
@@ -67,8 +81,8 @@ impl From<Status> for ConsoleError {
 impl IntoResponse for ConsoleError {
     fn into_response(self) -> Response {
         let Self { status, outcome, number, text } = self;
-        (status, Json(json!({"error": {"outcome": outcome, "number": number, "text": text}})))
-            .into_response()
+        let body = json!({"error": {"outcome": outcome, "number": number, "text": text}});
+        (status, Json(body)).into_response()
     }
 }
 

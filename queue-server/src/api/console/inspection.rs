@@ -22,12 +22,14 @@ pub(super) async fn show(
 ) -> JsonResult {
     let inspection =
         console.call(InspectQueueRequest { queue: queue.clone(), measure_bytes: false }).await?;
-    // A schedule has a body.
-    let mut schedules = Vec::new();
-    if console.caller.may(Permission::Manage, &queue) {
-        schedules =
-            console.call(ListSchedulesRequest { queue, after: String::new() }).await?.schedules;
-    }
+
+    // A schedule contains a message body, so reading it needs more than the permission to operate.
+    let schedules = if console.caller.may(Permission::Manage, &queue) {
+        console.call(ListSchedulesRequest { queue, after: String::new() }).await?.schedules
+    } else {
+        Vec::new()
+    };
+
     Ok(Json(json!({
         "now_ms": now_ms(&console),
         "waits": list(&inspection.waits, convert::wait),
@@ -48,8 +50,10 @@ pub(super) async fn dependents(
 ) -> JsonResult {
     let own_schedules = format!("{queue}:");
     let page = console.call(ListFlowsRequest { queue, ..Default::default() }).await?;
-    let sources = page.flows.into_iter().map(|inflow| inflow.source);
-    let sources: Vec<String> = sources.filter(|it| !it.starts_with(&own_schedules)).collect();
+
+    let sources = page.flows.into_iter().map(|flow| flow.source);
+    let sources: Vec<String> =
+        sources.filter(|source| !source.starts_with(&own_schedules)).collect();
     Ok(Json(json!({"sources": sources, "has_more": !page.next.is_empty()})))
 }
 

@@ -56,6 +56,7 @@ pub(super) async fn list(
     Query(KeyPageQuery { after }): Query<KeyPageQuery>,
 ) -> JsonResult {
     let page = console.call(ListKeysRequest { after, limit: MAX_ROWS }).await?;
+
     let keys = page.keys.into_iter().map(|key| {
         let grants: Vec<GrantForm> = key.grants.into_iter().map(GrantForm::from).collect();
         json!({
@@ -66,7 +67,7 @@ pub(super) async fn list(
             "rotated_ms": key.rotated_ms,
             "expires_ms": key.expires_ms,
             "last_used_ms": key.last_used_ms,
-            "trusts": key.trust.map(|it| format!("{} of {}", it.subject, it.issuer)),
+            "trusts": key.trust.map(|trust| format!("{} of {}", trust.subject, trust.issuer)),
         })
     });
     Ok(Json(json!({"keys": keys.collect::<Vec<_>>(), "next": page.next})))
@@ -90,9 +91,12 @@ pub(super) async fn create(
     Extension(console): Authenticated,
     Json(form): Json<KeyForm>,
 ) -> JsonResult {
-    let expires_ms =
-        form.expires_days.map_or(0, |days| now_ms(&console) + u64::from(days) * 86_400_000);
+    let expires_ms = match form.expires_days {
+        Some(days) => now_ms(&console) + u64::from(days) * 86_400_000,
+        None => 0,
+    };
     let call = CreateKeyRequest { grants: vec![form.grant.into()], name: form.name, expires_ms };
+
     let key = console.call(call).await?;
     Ok(Json(json!({"id": key.id, "secret": key.secret})))
 }
@@ -101,9 +105,8 @@ pub(super) async fn grant(
     Extension(console): Authenticated,
     Json(form): Json<KeyForm>,
 ) -> JsonResult {
-    console
-        .call(GrantKeyRequest { id: form.id, grants: vec![form.grant.into()], flows: form.flows })
-        .await?;
+    let call = GrantKeyRequest { id: form.id, grants: vec![form.grant.into()], flows: form.flows };
+    console.call(call).await?;
     Ok(Json(json!({})))
 }
 
@@ -131,7 +134,9 @@ pub(super) fn record_session(Extension(console): &Authenticated, operation: &str
 }
 
 pub(super) async fn list_quotas(Extension(console): Authenticated) -> JsonResult {
-    let quotas = console.call(ListQuotasRequest {}).await?.quotas.into_iter().map(|status| {
+    let reply = console.call(ListQuotasRequest {}).await?;
+
+    let quotas = reply.quotas.into_iter().map(|status| {
         let quota = status.quota.unwrap_or_default();
         json!({
             "pattern": quota.pattern,

@@ -12,7 +12,7 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(11);
 pub(super) const AUDIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most rows in a list of queues, topics, subscriptions or keys.
 pub(super) const MAX_ROWS: u32 = 200;
-/// The rows of the first page's list of the fullest queues.
+/// The rows in the start page's list of the fullest queues.
 pub(super) const FULLEST_QUEUES: usize = 8;
 /// A list of messages shows at most this many bytes of each body.
 pub(super) const MAX_EXCERPT_BYTES: usize = 1024;

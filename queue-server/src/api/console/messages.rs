@@ -1,8 +1,7 @@
 //! The console's handlers for messages. Searching and showing messages does not receive them. An
 //! operator can delete, retry and move messages by their ids, and can send, receive, acknowledge and
-//! release a message as a test.
+//! nack a message as a test. The API's name for a nack is *release*.
 
-use crate::service::AuditEntry;
 use axum::extract::Query;
 use axum::{Extension, Json};
 use bytes::Bytes;
@@ -24,6 +23,7 @@ use super::error::ConsoleError;
 use super::limits::{MAX_BODY_BYTES, MAX_EXCERPT_BYTES};
 use super::queues::QueueForm;
 use super::request::{Authenticated, ConsoleRequest, JsonResult};
+use crate::service::AuditEntry;
 
 /// The conditions of a search. A message must meet all of them.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
@@ -44,14 +44,17 @@ pub(super) struct FilterForm {
 }
 
 pub(super) fn parse_pair(text: &str) -> Result<(String, String), ConsoleError> {
-    let pair = text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
-    pair.ok_or_else(|| ConsoleError::invalid(&format!("{text:?} is not of the form NAME=VALUE")))
+    match text.split_once('=') {
+        Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
+        None => Err(ConsoleError::invalid(&format!("{text:?} is not of the form NAME=VALUE"))),
+    }
 }
 
 impl FilterForm {
     pub(super) fn filter(&self) -> Result<MessageFilter, ConsoleError> {
-        let header = (!self.header.is_empty()).then(|| parse_pair(&self.header));
-        let (header_name, header_value) = header.transpose()?.unwrap_or_default();
+        let (header_name, header_value) =
+            if self.header.is_empty() { Default::default() } else { parse_pair(&self.header)? };
+
         Ok(MessageFilter {
             header_name,
             header_value,
@@ -93,6 +96,7 @@ pub(super) async fn search(
         .ok_or_else(|| ConsoleError::invalid(&format!("unknown state {:?}", page.state)))?;
     let after = from_hex(&page.after)
         .ok_or_else(|| ConsoleError::invalid("invalid cursor; reload the page"))?;
+
     let call = SearchRequest {
         queue: page.queue,
         state: MessageState::into(state),
@@ -101,8 +105,8 @@ pub(super) async fn search(
         limit: page.limit,
     };
     let reply = console.call(call).await?;
-    let excerpt = |peeked| convert::message(peeked, MAX_EXCERPT_BYTES);
-    let messages = reply.messages.iter().map(excerpt);
+
+    let messages = reply.messages.iter().map(|peeked| convert::message(peeked, MAX_EXCERPT_BYTES));
     Ok(Json(json!({
         "now_ms": now_ms(&console),
         "messages": messages.collect::<Vec<_>>(),
@@ -120,17 +124,21 @@ pub(super) async fn show(
     Extension(console): Authenticated,
     Query(MessageQuery { queue, id }): Query<MessageQuery>,
 ) -> JsonResult {
-    let number = parse_message_id(&id).map_err(|text| ConsoleError::invalid(&text))?;
+    let number = parse_message_id(&id)?;
     let mut history = console.call(ExplainRequest { queue, id: number }).await?;
+
     // A message of another cluster, or from before a restore, may have had the same number.
-    let is_other = |found: &PeekedMessage| !found.message_id.eq_ignore_ascii_case(&id);
-    if parse_uuid(&id).is_some() && history.message.as_ref().is_some_and(is_other) {
+    if parse_uuid(&id).is_some()
+        && let Some(found) = &history.message
+        && !found.message_id.eq_ignore_ascii_case(&id)
+    {
         history = ExplainReply::default();
     }
-    let whole = |peeked| convert::message(peeked, MAX_BODY_BYTES);
+
+    let message = history.message.as_ref().map(|peeked| convert::message(peeked, MAX_BODY_BYTES));
     Ok(Json(json!({
         "now_ms": now_ms(&console),
-        "message": history.message.as_ref().map(whole),
+        "message": message,
         "events": history.events.iter().map(convert::event).collect::<Vec<_>>(),
     })))
 }
@@ -145,7 +153,7 @@ pub(super) async fn find(
     Extension(console): Authenticated,
     Query(IdQuery { id }): Query<IdQuery>,
 ) -> JsonResult {
-    let id = parse_message_id(&id).map_err(|text| ConsoleError::invalid(&text))?;
+    let id = parse_message_id(&id)?;
     let found = console.call(FindMessageRequest { id, scope: None }).await?;
     Ok(Json(json!({"queue": found.queue})))
 }
@@ -170,6 +178,7 @@ pub(super) async fn change(
         "move" => MessageChange::Move,
         other => return Err(ConsoleError::invalid(&format!("unknown change {other:?}"))),
     };
+
     let call = ChangeMessagesRequest {
         queue,
         ids,
@@ -179,6 +188,7 @@ pub(super) async fn change(
         allow_all_refused: true,
     };
     let results = console.call(call).await?.results.into_iter();
+
     let results = results
         .map(|result| json!({"id": result.id, "error": result.text, "moved_to": result.moved_to}));
     Ok(Json(json!({"results": results.collect::<Vec<_>>()})))
@@ -211,6 +221,7 @@ pub(super) async fn send(
         tenant,
         ..NewMessage::default()
     };
+
     let call = SendRequest { queue: form.queue, messages: vec![message], ..SendRequest::default() };
     let sent = console.call(call).await?;
     Ok(Json(json!({"id": sent.message_ids.first()})))
@@ -221,20 +232,21 @@ pub(super) async fn receive(
     Extension(console): Authenticated,
     Json(QueueForm { queue }): Json<QueueForm>,
 ) -> JsonResult {
-    let wait_ms = Some(0);
     let call = ReceiveRequest {
         queue: queue.clone(),
         max_messages: 1,
-        wait_ms,
+        wait_ms: Some(0),
         ..ReceiveRequest::default()
     };
     let message = console.call(call).await?.messages.pop();
-    // The receive of a program has no entry, but here a person sees the body.
+    // Receives by programs are not audited. This one is, because a person sees the body.
+
     if let Some(message) = &message {
         let mut entry = AuditEntry::new(&console.caller, "Receive", &queue, AuditKind::Read);
         entry.add_reply(message);
         entry.finish(None);
     }
+
     let receipt = message.as_ref().map(|message| message.receipt.clone());
     let message = message.map(|message| {
         let leased = PeekedMessage { message: Some(message), ..PeekedMessage::default() };
@@ -247,15 +259,15 @@ pub(super) async fn receive(
 pub(super) struct ReceiptForm {
     queue: String,
     receipt: String,
-    /// As the receive has returned it.
+    /// The end of the lease, as the receive has returned it.
     lease_until_ms: Option<u64>,
-    /// Whether a release counts as a failure of the message.
+    /// Whether a nack counts as a failure of the message.
     #[serde(default)]
     failed: bool,
 }
 
-/// Fails if the lease has ended. An `Ack` or a `Release` could then succeed without an effect, and the
-/// page would tell of something that has not happened.
+/// Fails if the lease has ended. An ack or a nack could then succeed without an effect, and the page would
+/// report something that has not happened.
 fn check_lease(console: &ConsoleRequest, form: &ReceiptForm) -> Result<(), ConsoleError> {
     if form.lease_until_ms.is_some_and(|end_ms| end_ms <= now_ms(console)) {
         return Err(ConsoleError::invalid(
@@ -275,11 +287,12 @@ pub(super) async fn ack(
     Ok(Json(json!({})))
 }
 
-pub(super) async fn release(
+pub(super) async fn nack(
     Extension(console): Authenticated,
     Json(form): Json<ReceiptForm>,
 ) -> JsonResult {
     check_lease(&console, &form)?;
+
     let call = ReleaseRequest {
         receipts: vec![form.receipt],
         failed: form.failed,

@@ -39,8 +39,7 @@ use axum::routing::{get, post};
 
 pub(crate) use self::request::Console;
 use self::request::ConsoleRequest;
-use super::http::{peer_ip, protect_connection};
-use crate::api::http::origin_of;
+use super::http::{origin_of, peer_ip, protect_connection};
 use crate::oidc::Federation;
 
 impl Console {
@@ -71,7 +70,7 @@ impl Console {
             .route("/message/send", post(messages::send))
             .route("/message/receive", post(messages::receive))
             .route("/message/ack", post(messages::ack))
-            .route("/message/release", post(messages::release))
+            .route("/message/release", post(messages::nack))
             .route("/redrive/start", post(redrives::start))
             .route("/redrive/stop", post(redrives::stop))
             .route("/topics", get(topics::list))
@@ -87,6 +86,7 @@ impl Console {
             .route("/key/rotate", post(keys::rotate))
             .route("/key/revoke", post(keys::revoke))
             .route_layer(from_fn_with_state(Arc::clone(&console), authenticate));
+
         Router::new()
             .route("/console", get(async || assets::page()))
             .route("/console/{file}", get(async |Path(file): Path<String>| assets::file(&file)))
@@ -119,6 +119,7 @@ async fn authenticate(
     if let Err(error) = caller.count_call() {
         return error::ConsoleError::from(error).into_response();
     }
+
     protect_connection(&parts.extensions, &caller);
     let authenticated = ConsoleRequest { console: Arc::clone(&console), caller, credentials };
     parts.extensions.insert(Arc::new(authenticated));

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tercet_admin::health::{self, HealthReport};
+use tercet_admin::health::{self, HealthReport, Unreachable};
 use tercet_proto::admin::v1::{ShardStatus, StatusReply};
 
 use crate::service;
@@ -14,7 +14,7 @@ use crate::service::QueueService;
 pub(super) struct NodeView {
     pub(super) node: u64,
     pub(super) grpc: String,
-    pub(super) status: Result<StatusReply, String>,
+    pub(super) status: Result<StatusReply, Unreachable>,
 }
 
 impl NodeView {
@@ -45,9 +45,10 @@ pub(super) fn leader(views: &[NodeView], shard: u32) -> Option<(u64, &ShardStatu
 
 /// The best source for a shard's status: its leader, or else any node with a replica.
 fn authoritative_node(views: &[NodeView], shard: u32) -> Option<&NodeView> {
-    let leader = leader(views, shard).map(|(node, _)| node);
-    let any_node = || views.iter().find(|view| view.replica(shard).is_some());
-    views.iter().find(|view| Some(view.node) == leader).or_else(any_node)
+    match leader(views, shard) {
+        Some((leader, _)) => views.iter().find(|view| view.node == leader),
+        None => views.iter().find(|view| view.replica(shard).is_some()),
+    }
 }
 
 /// The members of a shard, whether they respond or not.
@@ -62,6 +63,7 @@ pub(super) fn health_report(views: &[NodeView]) -> HealthReport {
     let names: Vec<String> = views.iter().map(|view| view.node.to_string()).collect();
     let states: Vec<_> =
         names.iter().map(String::as_str).zip(views.iter().map(|view| &view.status)).collect();
+
     let mut report = HealthReport::default();
     report.add_nodes("", &states);
     report
@@ -92,15 +94,14 @@ mod tests {
         StatusReply { format_version, ..StatusReply::default() }
     }
 
-    fn view(node: u64, status: Result<ShardStatus, &str>) -> NodeView {
+    fn view(node: u64, status: Result<ShardStatus, Unreachable>) -> NodeView {
         let reply = |replica| StatusReply { shards: vec![replica], ..blank_status() };
-        NodeView { node, grpc: String::new(), status: status.map(reply).map_err(str::to_owned) }
+        NodeView { node, grpc: String::new(), status: status.map(reply) }
     }
 
     fn check(views: &[NodeView], summary: &str, reasons: &[&str]) {
         let report = health_report(views);
-        let causes: Vec<&str> =
-            report.reasons.iter().flat_map(|reason| reason.split("; ").next()).collect();
+        let causes: Vec<&str> = report.reasons.iter().map(|it| it.reason.as_str()).collect();
         assert_eq!((report.summary(), &causes[..]), (summary, reasons));
     }
 
@@ -111,9 +112,9 @@ mod tests {
         let behind = ShardStatus { behind: true, ..replica(Role::Follower, 3, "1", 997) };
         check(&[leader_view(), follower_view(2), follower_view(3)], "healthy", &[]);
         check(
-            &[leader_view(), follower_view(2), view(3, Err("refused"))],
+            &[leader_view(), follower_view(2), view(3, Err(Unreachable))],
             "degraded",
-            &["node 3 is down: refused"],
+            &["node 3 is down: cannot be reached"],
         );
         check(
             &[leader_view(), follower_view(2), view(3, Ok(behind))],
@@ -146,14 +147,14 @@ mod tests {
     #[test]
     fn a_shard_without_a_leader_makes_the_cluster_unavailable() {
         check(
-            &[view(1, Err("refused")), view(2, Ok(replica(Role::Candidate, 4, "", 10)))],
+            &[view(1, Err(Unreachable)), view(2, Ok(replica(Role::Candidate, 4, "", 10)))],
             "unavailable",
-            &["node 1 is down: refused", "shard 1: no leader"],
+            &["node 1 is down: cannot be reached", "shard 1: no leader"],
         );
         check(
-            &[view(1, Err("refused"))],
+            &[view(1, Err(Unreachable))],
             "unavailable",
-            &["node 1 is down: refused", "no node has a shard"],
+            &["node 1 is down: cannot be reached", "no node has a shard"],
         );
     }
 
@@ -161,7 +162,7 @@ mod tests {
     fn the_members_of_a_shard_come_from_its_leader_or_any_replica() {
         let leader_view = || view(1, Ok(replica(Role::Leader, 3, "1", 10)));
         let non_member = || NodeView { node: 4, grpc: String::new(), status: Ok(blank_status()) };
-        let down = |node| view(node, Err("refused"));
+        let down = |node| view(node, Err(Unreachable));
         for views in [
             vec![leader_view(), down(2), down(3), non_member()],
             vec![down(1), view(2, Ok(replica(Role::Follower, 3, "", 10))), down(3), non_member()],

@@ -29,6 +29,7 @@ impl NodeConnections {
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }
+
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| not_applied(&error.to_string(), Hint::default()))?;
         let channel =

@@ -35,7 +35,7 @@ pub(super) struct QueueForm {
 #[serde(default)]
 pub(super) struct ListQuery {
     search: String,
-    /// A count by which the page sorts. The first page has its largest values.
+    /// The name of the count by which the list is sorted, in descending order.
     largest: String,
     /// The number of queues on the pages before this one.
     skip: usize,
@@ -48,11 +48,13 @@ pub(super) async fn list(
     let search = search.to_ascii_lowercase();
     let mut queues = cluster::queues(&console).await;
     queues.retain(|queue| queue.queue.to_ascii_lowercase().contains(&search));
+
     let mut rows: Vec<Value> = queues.iter().map(convert::overview).collect();
     rows.sort_by_key(|row| Reverse(row.get(&largest).and_then(Value::as_u64)));
 
     let rows: Vec<Value> = rows.into_iter().skip(skip).take(MAX_ROWS as usize).collect();
-    let next = Some(skip + rows.len()).filter(|next| *next < queues.len());
+    let shown = skip + rows.len();
+    let next = if shown < queues.len() { Some(shown) } else { None };
     Json(json!({"total": queues.len(), "queues": rows, "next": next}))
 }
 
@@ -71,6 +73,7 @@ pub(super) async fn show(
     let may_operate = console.caller.may(Permission::Operate, &queue);
     let may_manage = console.caller.may(Permission::Manage, &queue);
     let redrive = console.call(GetRedriveRequest { queue }).await?;
+
     let mut details = convert::queue(&reply);
     if let Value::Object(fields) = &mut details {
         let sources: Vec<String> = sources.into_iter().map(|source| source.queue).collect();
@@ -113,8 +116,8 @@ pub(super) async fn update(
     change_if_confirmed(&console, call, confirmation).await
 }
 
-/// Makes a change. If it would delete messages, the operator must have typed the queue's name. Without that
-/// the reply only says what it `would_delete`.
+/// Makes a change. If it would delete messages, the operator must have typed the queue's name as a
+/// confirmation. Without one, nothing is changed, and the reply only says what the change `would_delete`.
 async fn change_if_confirmed(
     console: &ConsoleRequest,
     change: SetQueueAttributesRequest,
@@ -145,8 +148,8 @@ pub(super) async fn pause(
     Extension(console): Authenticated,
     Json(PauseForm { queue, tenant, paused }): Json<PauseForm>,
 ) -> JsonResult {
-    let present = console.call(GetQueueRequest { queue: queue.clone() }).await?;
-    let overrides = vec![present.pause_change(&tenant, paused)];
+    let current = console.call(GetQueueRequest { queue: queue.clone() }).await?;
+    let overrides = vec![current.pause_change(&tenant, paused)];
     console.call(SetQueueAttributesRequest { queue, overrides, ..Default::default() }).await?;
     Ok(Json(json!({})))
 }
@@ -192,7 +195,8 @@ pub(super) async fn purge(
     Json(form): Json<ConfirmedForm>,
 ) -> JsonResult {
     let call = PurgeQueueRequest { request: None, queue: form.confirmed_queue()? };
-    Ok(Json(json!({"purged": console.call(call).await?.purged})))
+    let reply = console.call(call).await?;
+    Ok(Json(json!({"purged": reply.purged})))
 }
 
 pub(super) async fn delete(

@@ -65,6 +65,7 @@ impl Console {
         let listeners = service.node().tls_listeners();
         let is_encrypted = is_loopback || config.is_dev || !listeners.http.is_plain();
         let connections = NodeConnections::new(listeners.identity.connector());
+
         Self {
             access: AccessControl::new(is_keyless_loopback, is_encrypted, keys),
             service,
@@ -84,10 +85,16 @@ impl ConsoleRequest {
     pub(super) fn caller_json(&self) -> Value {
         let pair = self.caller.with_pair(|pair| (pair.id.clone(), pair.name.clone()));
         let (id, name) = pair.ok().flatten().unwrap_or_default();
-        let name = self.caller.session().map_or(name, |session| session.subject.clone());
-        serde_json::json!({"id": id, "name": name, "is_admin": self.caller.may(Permission::Manage, "")})
+        let name = match self.caller.session() {
+            Some(session) => session.subject.clone(),
+            None => name,
+        };
+
+        let is_admin = self.caller.may(Permission::Manage, "");
+        serde_json::json!({"id": id, "name": name, "is_admin": is_admin})
     }
 
+    /// Calls the service with the caller's permissions. After a timeout the outcome is unknown.
     pub(super) async fn call<O: ServiceOperation>(
         &self,
         operation: O,

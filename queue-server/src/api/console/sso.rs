@@ -64,6 +64,7 @@ async fn sign_in(State(sso): State<SingleSignOn>, request: Request) -> Response 
     if let Err(error) = sso.federation.admit(origin) {
         return error.into_response();
     }
+
     let body = sso.console.buffers.read(peer_ip(&parts), body).await.ok();
     match body.as_ref().and_then(|body| serde_json::from_slice(&body.bytes).ok()) {
         Some(form) => begin_sessions(&sso.federation, origin, form).await.into_response(),
@@ -76,18 +77,19 @@ async fn begin_sessions(
     origin: Origin,
     SignInForm { code, nonce }: SignInForm,
 ) -> Result<Json<Value>, OidcError> {
-    let denied = |text: &str| OidcError::Denied(text.to_owned());
-    let issuer =
-        federation.console_issuer().ok_or_else(|| denied("this node has no single sign-on"))?;
+    let Some(issuer) = federation.console_issuer() else {
+        return Err(OidcError::Denied("this node has no single sign-on".to_owned()));
+    };
     let identity = federation.verify(origin, &issuer.redeem(&code, origin.address).await?).await?;
+
+    let config = issuer.config();
     let is_for_console =
-        identity.values("aud").any(|it| Some(it) == issuer.config().console.as_deref());
-    if identity.value("iss") != issuer.config().url
-        || !is_for_console
-        || identity.value("nonce") != nonce
-    {
-        return Err(denied("the token belongs to another sign-in; begin it again"));
+        identity.values("aud").any(|audience| Some(audience) == config.console.as_deref());
+    if identity.value("iss") != config.url || !is_for_console || identity.value("nonce") != nonce {
+        let text = "the token belongs to another sign-in; begin it again";
+        return Err(OidcError::Denied(text.to_owned()));
     }
+
     let mut sessions = Vec::new();
     for (role, trust) in federation.roles_of(&identity)?.into_iter().take(MAX_ROLES) {
         // A role that has expired is left out.
@@ -96,8 +98,9 @@ async fn begin_sessions(
             sessions.push(json!({"role": role, "id": assumed.token, "secret": assumed.secret}));
         }
     }
+
     if sessions.is_empty() {
-        return Err(denied(&format!(
+        return Err(OidcError::Denied(format!(
             "no role trusts {identity}; an operator can add one with: tercet role create"
         )));
     }
@@ -112,7 +115,7 @@ impl IntoResponse for OidcError {
             }
             _ => (StatusCode::FORBIDDEN, "refused"),
         };
-        (status, Json(json!({"error": {"outcome": outcome, "text": self.to_string()}})))
-            .into_response()
+        let body = json!({"error": {"outcome": outcome, "text": self.to_string()}});
+        (status, Json(body)).into_response()
     }
 }

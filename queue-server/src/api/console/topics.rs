@@ -46,6 +46,7 @@ pub(super) async fn show(
         ..ListSubscriptionsRequest::default()
     };
     let page = console.call(call).await?;
+
     let calls = page.subscriptions.iter().map(|subscription| {
         let name = subscription.name.clone();
         console.call(GetSubscriptionRequest { topic: topic.clone(), name, measure_bytes: false })
@@ -55,6 +56,7 @@ pub(super) async fn show(
     let subscriptions = replies.filter_map(|(reply, subscription)| {
         Some(convert::subscription(&subscription.name, &reply.ok()?))
     });
+
     Ok(Json(json!({
         "shard": status.shard,
         "has_routing_keys": status.filter() == FilterKind::Routing,
@@ -116,6 +118,7 @@ pub(super) async fn publish(
         routing_key,
         ..NewPublication::default()
     };
+
     let call = PublishRequest { topic, messages: vec![message], ..PublishRequest::default() };
     let published = console.call(call).await?;
     Ok(Json(json!({"id": published.message_ids.first()})))
@@ -143,20 +146,22 @@ pub(super) async fn subscribe(
     Extension(console): Authenticated,
     Json(form): Json<NewSubscriptionForm>,
 ) -> JsonResult {
+    let Some(&(_, format)) = convert::FORMATS.iter().find(|(name, _)| *name == form.format) else {
+        return Err(ConsoleError::invalid(&format!("unknown format {:?}", form.format)));
+    };
+    let has_sns_format = matches!(format, ContentFormat::Sns | ContentFormat::SnsRaw);
+
     let is_url = form.endpoint.contains("://");
     let endpoint =
         if is_url { Endpoint::Url(form.endpoint) } else { Endpoint::Queue(form.endpoint) };
     let scope = if form.filters_body { FilterScope::Body } else { FilterScope::Unspecified };
-    let unknown = || ConsoleError::invalid(&format!("unknown format {:?}", form.format));
-    let format = convert::FORMATS.iter().find(|(name, _)| *name == form.format);
-    let (_, format) = *format.ok_or_else(unknown)?;
-    let is_of_sns = matches!(format, ContentFormat::Sns | ContentFormat::SnsRaw);
-    // With the retries of SNS, a queue whose name is mistyped would not be refused.
-    let strategy = if is_url && is_of_sns {
+    // Only a URL gets the retries of SNS. With them, a queue whose name is mistyped would not be refused.
+    let strategy = if is_url && has_sns_format {
         RetryStrategy::DeliveryPolicy
     } else {
         RetryStrategy::Unspecified
     };
+
     let subscription = Some(Subscription {
         format: format.into(),
         strategy: strategy.into(),
@@ -169,7 +174,10 @@ pub(super) async fn subscribe(
     });
     let call = SubscribeRequest { request: None, topic: form.topic, name: form.name, subscription };
     let secret = console.call(call).await?.secret;
-    Ok(Json(json!({"secret": (is_url && !is_of_sns).then_some(secret)})))
+
+    // Only a push in the other formats is signed with the secret.
+    let secret = if is_url && !has_sns_format { Some(secret) } else { None };
+    Ok(Json(json!({"secret": secret})))
 }
 
 #[derive(Deserialize)]

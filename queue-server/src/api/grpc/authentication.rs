@@ -1,5 +1,5 @@
-//! Authenticates gRPC calls by their headers, before their bodies are read, and limits what a call
-//! may hold in memory.
+//! Authenticates gRPC calls by their headers, before their bodies are read, and limits the memory that a
+//! call may use.
 //!
 //! The name of the queue is in the body, so the service checks the permission later.
 
@@ -14,7 +14,7 @@ use http::header::AUTHORIZATION;
 use tercet_backup::BackupKeys;
 use tercet_net::{
     BodyError, Budget, BudgetPermit, MessageLimits, PeerInfo, RequestMessages, Schema,
-    SharedBudget, holding, is_loopback,
+    SharedBudget, is_loopback, with_permit,
 };
 use tercet_proto::credentials::{Credentials, ROLE_PREFIX};
 use tercet_proto::limits::MAX_WIRE_BYTES;
@@ -50,7 +50,7 @@ const EXCHANGE: &str = "/tercet.queue.v1.Queue/Exchange";
 /// bodies. If the response budget is exhausted, the call is refused.
 const PEEK: &str = "/tercet.queue.v1.Queue/Peek";
 const SEARCH: &str = "/tercet.queue.v1.History/Search";
-/// The memory that a peek reserves. It holds the bodies twice: as read, and encoded.
+/// The memory that a peek reserves. The bodies are in memory twice: as read, and encoded.
 const PEEK_BYTES: usize = 2 * MAX_WIRE_BYTES;
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::new(tercet_proto::FILE_DESCRIPTOR_SET));
@@ -60,7 +60,7 @@ pub(crate) struct CallAuthentication {
     is_keyless: bool,
     budgets: ApiBudgets,
     token_sessions: Option<TokenSessions>,
-    /// Health checks, by connection. So a probe is answered whatever others do.
+    /// A budget for the health checks of each connection, so that other traffic cannot make a probe fail.
     health_checks: SharedBudget,
 }
 
@@ -86,6 +86,7 @@ impl CallAuthentication {
         let origin = origin_of(headers, peer);
         let header = headers.get(AUTHORIZATION);
         let credentials = header.and_then(|header| Credentials::from_header(header.to_str().ok()?));
+
         let caller = match (header, &credentials) {
             (None, _) if self.is_keyless => Ok(Caller::keyless(&peer.caller_name(), origin)),
             (None, _) => Err(ServiceRefusal::KeyNeeded.into()),
@@ -98,6 +99,7 @@ impl CallAuthentication {
                 _ => self.keys.authenticate_secret(origin, given).map_err(ServiceError::from),
             },
         };
+
         if let Err(ServiceError::Refused { text, .. }) = &caller {
             self.keys.log_failure(origin, credentials.as_ref().map_or("", Credentials::id), text);
         }
@@ -125,7 +127,10 @@ fn origin_of(headers: &HeaderMap, peer: &PeerInfo) -> Origin {
 /// The caller, if it is a queue node that asks for the status, as it does before it stops.
 fn node_caller(path: &str, headers: &HeaderMap, peer: &PeerInfo) -> Option<Caller> {
     let is_allowed = path == STATUS && peer.is_queue_node() && !headers.contains_key(AUTHORIZATION);
-    is_allowed.then(|| Caller::keyless(&peer.caller_name(), origin_of(headers, peer)))
+    if !is_allowed {
+        return None;
+    }
+    Some(Caller::keyless(&peer.caller_name(), origin_of(headers, peer)))
 }
 
 /// The caller, if it is a queue node, has proved the backup key, and calls a method that a backup needs.
@@ -135,15 +140,27 @@ fn backup_caller(
     headers: &HeaderMap,
     peer: &PeerInfo,
 ) -> Option<Caller> {
-    // The calls of clients are frequent, so their credentials are not decoded twice.
-    let header = headers.get(AUTHORIZATION).filter(|_| path.starts_with(ADMIN_SERVICES))?;
-    let given = Credentials::from_header(header.to_str().ok()?)?;
-    (peer.may_take_backups() && keys.admits(path, &given))
-        .then(|| Caller::keyless("backup key", origin_of(headers, peer)))
+    // Skip the frequent calls of clients, so that their credentials are not decoded twice.
+    if !path.starts_with(ADMIN_SERVICES) {
+        return None;
+    }
+
+    let given = Credentials::from_header(headers.get(AUTHORIZATION)?.to_str().ok()?)?;
+    if !peer.may_take_backups() || !keys.admits(path, &given) {
+        return None;
+    }
+    Some(Caller::keyless("backup key", origin_of(headers, peer)))
 }
 
-fn hold(budget: &Budget, bytes: usize) -> Result<BudgetPermit, Status> {
-    budget.hold(bytes).ok_or_else(|| message_error_status(BodyError::BudgetExhausted))
+/// Reserves memory for a request. If the budget is exhausted, the call fails as not applied.
+fn reserve_request(budget: &Budget, bytes: usize) -> Result<BudgetPermit, Status> {
+    budget.try_reserve(bytes).ok_or_else(|| message_error_status(BodyError::BudgetExhausted))
+}
+
+/// The memory that a call uses besides its messages.
+fn call_bytes(request: &HttpRequest) -> usize {
+    let headers = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
+    GRPC_CALL_BYTES + request.uri().path().len() + headers.sum::<usize>()
 }
 
 /// Runs a call that is not a stream, within its timeout and the budget for its response.
@@ -154,7 +171,8 @@ async fn run_unary(
     responses: &Budget,
 ) -> Result<Response, Status> {
     let is_peek = matches!(request.uri().path(), PEEK | SEARCH);
-    let reservation = is_peek.then(|| reserve_response(responses, PEEK_BYTES)).transpose()?;
+    let reservation = if is_peek { Some(reserve_response(responses, PEEK_BYTES)?) } else { None };
+
     let span = tercet_proto::remote_span!(
         traces::header(request.headers()),
         "queue.call",
@@ -163,6 +181,7 @@ async fn run_unary(
     );
     let call = RequestMessages::run_charged(request, next, limits).instrument(span);
     let response = tokio::time::timeout(GRPC_CALL_TIMEOUT, call).await;
+
     // From here on the actual size of the response counts.
     drop(reservation);
     let response =
@@ -202,29 +221,36 @@ async fn serve(
     let mut peer = request.extensions().get::<PeerInfo>().cloned().unwrap_or_default();
     // Beyond loopback, the TLS of the public address ends either here or at a trusted proxy.
     peer.has_tls |= services.audience() == Audience::Public
-        && peer.address.is_some_and(|it| !is_loopback(it.ip()));
+        && peer.address.is_some_and(|address| !is_loopback(address.ip()));
 
     let uri = request.uri().clone();
-    let headers = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
-    let call_bytes = GRPC_CALL_BYTES + uri.path().len() + headers.sum::<usize>();
-    let (message_type, timeout) = (SCHEMA.find(uri.path()), GRPC_BODY_TIMEOUT);
+    let call_bytes = call_bytes(&request);
+    let message_type = SCHEMA.find(uri.path());
+    let timeout = GRPC_BODY_TIMEOUT;
+
     if uri.path().starts_with(HEALTH) {
         peer.protection.count_as_stranger();
         let budget = authentication.health_checks.of(&format!("{:?}", peer.address));
-        let (permit, max_bytes) = (hold(&budget, call_bytes)?, MAX_GRPC_ANONYMOUS_REQUEST_BYTES);
-        let limits = MessageLimits { budget, message_type, max_bytes, timeout };
+        let permit = reserve_request(&budget, call_bytes)?;
+        let limits = MessageLimits {
+            budget,
+            message_type,
+            max_bytes: MAX_GRPC_ANONYMOUS_REQUEST_BYTES,
+            timeout,
+        };
         let response = RequestMessages::run_charged(request, next, limits).await;
-        return Ok(holding(response.map_err(message_error_status)?, permit));
+        return Ok(with_permit(response.map_err(message_error_status)?, permit));
     }
 
-    let caller = match services.audience() {
+    // At the cluster's address, other nodes may make a few calls without a key pair.
+    let node = match services.audience() {
         Audience::Cluster => {
             backup_caller(services.backup_keys(), uri.path(), request.headers(), &peer)
                 .or_else(|| node_caller(uri.path(), request.headers(), &peer))
         }
         Audience::Public => None,
     };
-    let caller = match caller {
+    let caller = match node {
         Some(caller) => caller,
         None => authentication.caller(request.headers(), &peer).await?,
     };
@@ -238,8 +264,9 @@ async fn serve(
     if let Err(throttled) = services.service().admit(&caller, class_of(uri.path())).await {
         // An unread body resets its stream, and a flood of resets would end the connection.
         if matches!(throttled, Throttled::Overloaded) {
-            let _permit = hold(&budget, call_bytes)?;
+            let _permit = reserve_request(&budget, call_bytes)?;
             let mut requests = RequestMessages::new(request.into_body(), limits);
+
             drop(tokio::time::timeout(timeout, requests.next()).await);
         }
         return Err(with_request_id(ServiceError::from(throttled).into(), &caller));
@@ -247,7 +274,7 @@ async fn serve(
 
     match uri.path() {
         path @ (CONSUME | EXCHANGE) => {
-            let permit = hold(&budget, call_bytes + GRPC_STREAM_BYTES)?;
+            let permit = reserve_request(&budget, call_bytes + GRPC_STREAM_BYTES)?;
             let routing = Routing::of(services.audience(), request.headers());
             let requests = RequestMessages::new(request.into_body(), limits);
             let response = match path {
@@ -259,16 +286,16 @@ async fn serve(
                 }
                 _ => services.exchange_stream(caller, routing, peer, &responses, requests),
             };
-            Ok(holding(response, permit))
+            Ok(with_permit(response, permit))
         }
         path if path.starts_with(REFLECTION) => {
-            let permit = hold(&budget, call_bytes + GRPC_STREAM_WINDOW_BYTES as usize)?;
-            Ok(holding(next.run(request).await, permit))
+            let permit = reserve_request(&budget, call_bytes + GRPC_STREAM_WINDOW_BYTES as usize)?;
+            Ok(with_permit(next.run(request).await, permit))
         }
         _ => {
-            let permit = hold(&budget, call_bytes)?;
+            let permit = reserve_request(&budget, call_bytes)?;
             request.extensions_mut().insert(caller);
-            Ok(holding(run_unary(request, next, limits, &responses).await?, permit))
+            Ok(with_permit(run_unary(request, next, limits, &responses).await?, permit))
         }
     }
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use tercet_machine::Count as _;
 use tercet_net::{Budget, RequestMessages};
 use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
 use tercet_proto::queue::v1::{ConsumeReply, ConsumeRequest, ReceiveRequest};
@@ -81,12 +82,16 @@ pub(super) async fn consume(
             replies.end(for_open_stream(status)).await;
         }
     });
-    let reply = |messages: Undelivered| ConsumeReply { messages: messages.deliver() };
-    Ok(stream.map(move |messages| messages.map(reply)).boxed())
+
+    let replies = stream.map(|item| {
+        item.map(|messages: Undelivered| ConsumeReply { messages: messages.deliver() })
+    });
+    Ok(replies.boxed())
 }
 
-/// A stream outlives the credentials with which it was opened, and its client may have newer ones by
-/// now. So it is told to try again. If it has none, that attempt is refused.
+/// Turns an authentication failure on an open stream into a retryable error. A stream can outlive the
+/// credentials with which it was opened, and its client may have newer ones by now. If not, its retry is
+/// refused.
 fn for_open_stream(status: Status) -> Status {
     if status.code() != Code::Unauthenticated {
         return status;
@@ -98,8 +103,10 @@ async fn next_request(requests: &mut RequestMessages) -> Result<Option<ConsumeRe
     let Some(message) = requests.next().await else { return Ok(None) };
     let message = message.map_err(message_error_status)?;
     message.check_fields().map_err(message_error_status)?;
-    let decoded = message.decode();
-    Ok(Some(decoded.map_err(|error| Status::invalid_argument(error.to_string()))?.0))
+
+    let (request, _permit) =
+        message.decode().map_err(|error| Status::invalid_argument(error.to_string()))?;
+    Ok(Some(request))
 }
 
 impl Consumer {
@@ -108,6 +115,7 @@ impl Consumer {
     }
 
     fn grant(&mut self, credits: u32) -> ServiceResult<()> {
+        // The client chooses `credits`, so the sum could overflow.
         let sum = self.credits.saturating_add(credits);
         if sum > MAX_CREDITS {
             return Err(ServiceRefusal::TooManyCredits.into());
@@ -123,6 +131,18 @@ impl Consumer {
         self.grant(request.credits)
     }
 
+    /// A receive for as many messages as the credits allow.
+    fn next_receive(&self) -> ReceiveRequest {
+        let batch = u32::try_from(MAX_MESSAGES_PER_CALL).unwrap_or(u32::MAX);
+        ReceiveRequest {
+            queue: self.queue.clone(),
+            max_messages: self.credits.min(batch),
+            wait_ms: Some(RECEIVE_WAIT_MS),
+            lease_ms: self.lease_ms,
+            ..ReceiveRequest::default()
+        }
+    }
+
     /// Serves until the client disconnects, or has closed its side and has no credit left. An error
     /// ends the stream.
     async fn serve(
@@ -130,7 +150,8 @@ impl Consumer {
         mut requests: RequestMessages,
         replies: &mut ReplySender<Undelivered>,
     ) -> Result<(), Status> {
-        let mut pause = MIN_BUDGET_BACKOFF;
+        let mut backoff = MIN_BUDGET_BACKOFF;
+        // False once the client has closed its side of the stream.
         let mut may_grant = true;
         loop {
             while self.credits == 0 {
@@ -140,16 +161,12 @@ impl Consumer {
                 }
             }
 
-            let batch = u32::try_from(MAX_MESSAGES_PER_CALL).unwrap_or(u32::MAX);
-            let receive = ReceiveRequest {
-                queue: self.queue.clone(),
-                max_messages: self.credits.min(batch),
-                wait_ms: Some(RECEIVE_WAIT_MS),
-                lease_ms: self.lease_ms,
-                ..ReceiveRequest::default()
-            };
-            let (service, caller) = (self.service.clone(), self.caller.clone());
+            let receive = self.next_receive();
+            let service = self.service.clone();
+            let caller = self.caller.clone();
             let mut received = std::pin::pin!(self.routing.call(&service, &caller, receive));
+
+            // More credits may arrive while the receive waits.
             let messages = loop {
                 tokio::select! {
                     reply = &mut received => break reply?.messages,
@@ -166,6 +183,7 @@ impl Consumer {
             let count = u32::try_from(messages.len()).unwrap_or(u32::MAX);
             let bytes = reply_bytes(&messages);
             let messages = Undelivered::new(&self.service, self.queue.clone(), messages);
+
             // The key pair may have been revoked meanwhile.
             self.authorize()?;
             if replies.is_closed() {
@@ -179,15 +197,15 @@ impl Consumer {
 
             match requests.read_during(replies.send(messages, bytes)).await {
                 Ok(()) => {
-                    self.credits = self.credits.saturating_sub(count);
-                    pause = MIN_BUDGET_BACKOFF;
+                    self.credits.decrease(count);
+                    backoff = MIN_BUDGET_BACKOFF;
                 }
                 Err(SendFailure::Disconnected) => return Ok(()),
-                Err(SendFailure::NoRoom(messages)) => {
+                Err(SendFailure::BudgetExhausted(messages)) => {
                     // The messages return to the queue, for other consumers.
                     drop(messages);
-                    requests.read_during(tokio::time::sleep(pause)).await;
-                    pause = MAX_BUDGET_BACKOFF.min(pause * 2);
+                    requests.read_during(tokio::time::sleep(backoff)).await;
+                    backoff = MAX_BUDGET_BACKOFF.min(backoff * 2);
                 }
             }
         }

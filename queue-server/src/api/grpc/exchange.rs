@@ -28,12 +28,18 @@ use crate::api::budget::message_error_status;
 use crate::api::limits::MAX_GRPC_STREAMS;
 use crate::service::{CallClass, Caller, QueueService, ServiceError, ServiceOperation as _};
 
-/// Calls on one stream that are running, or whose replies are unread. Each has a place for its reply
-/// before it starts, so no result waits outside the budget.
+/// Calls on one stream that are running, or whose replies are unread. A call starts only when the reply
+/// channel has a free slot for it, so no result waits outside the memory budget.
 const MAX_CALLS: usize = MAX_GRPC_STREAMS as usize;
 
 /// A reply keeps the permit of its request until it is read, so that small ones count too.
-type ChargedReply = (ExchangeReply, BudgetPermit);
+struct ChargedReply {
+    reply: ExchangeReply,
+    permit: BudgetPermit,
+}
+
+/// The client has disconnected, or has stopped reading.
+struct Disconnected;
 
 /// The client of a stream.
 pub(super) struct StreamClient {
@@ -44,6 +50,7 @@ pub(super) struct StreamClient {
     pub(super) connection: Option<PeerInfo>,
 }
 
+/// Starts the task of a stream, and returns its replies. Unread replies are charged to `budget`.
 pub(super) fn exchange(
     client: StreamClient,
     budget: &Budget,
@@ -51,7 +58,7 @@ pub(super) fn exchange(
 ) -> BoxStream<'static, Result<ExchangeReply, Status>> {
     let (replies, stream) = reply_stream(budget, MAX_CALLS);
     tercet_runtime::spawn(serve(Arc::new(client), requests, replies));
-    stream.map(|reply| reply.map(|(reply, _)| reply)).boxed()
+    stream.map(|item| item.map(|charged| charged.reply)).boxed()
 }
 
 async fn serve(
@@ -60,12 +67,14 @@ async fn serve(
     mut replies: ReplySender<ChargedReply>,
 ) {
     // `FuturesUnordered` wakes its own task after polling all its futures in one pass, which would
-    // cost a thread switch whenever only one call is in flight. The set therefore holds one extra
+    // cost a thread switch whenever only one call is in flight. The set therefore contains one extra
     // future that never completes, and `len() > 1` means that a call is in flight.
     let mut in_flight = FuturesUnordered::from_iter([pending().boxed()]);
     let mut is_open = true;
+
     while is_open || in_flight.len() > 1 {
-        let places = in_flight.len();
+        // One slot for each call in flight, and one for the next call.
+        let slots = in_flight.len();
         tokio::select! {
             biased;
             Some(reply) = in_flight.next(), if in_flight.len() > 1 => {
@@ -75,7 +84,7 @@ async fn serve(
                     return;
                 }
             }
-            request = next_request(&mut requests, &mut replies, places), if is_open => match request {
+            request = next_request(&mut requests, &mut replies, slots), if is_open => match request {
                 Ok(Some(request)) => {
                     let mut call = handle_call(Arc::clone(&client), request).boxed();
                     // The future proposes its command when it is first polled. Polling it here,
@@ -113,36 +122,44 @@ impl ChargedRequest {
     }
 }
 
-/// The next request, once `count` replies have room. Returns `None` if no more can be read; the client
-/// then repeats the unanswered calls on a new stream.
+/// Reads the next request once the reply channel has `slots` free slots, which is the stream's backpressure.
+/// Returns `None` if no more can be read; the client then repeats the unanswered calls on a new stream.
 async fn next_request(
     requests: &mut RequestMessages,
     replies: &mut ReplySender<ChargedReply>,
-    count: usize,
+    slots: usize,
 ) -> Result<Option<ChargedRequest>, BodyError> {
-    if !replies.has_room(count) && !requests.read_during(replies.wait_for_room(count)).await {
+    if !replies.has_capacity(slots) && !requests.read_during(replies.wait_for_capacity(slots)).await
+    {
         return Ok(None);
     }
+
     match requests.next().await {
+        Some(Ok(message)) => Ok(ChargedRequest::decode(message)),
         Some(Err(error @ BodyError::BudgetExhausted)) => Err(error),
-        message => Ok(message.and_then(|message| ChargedRequest::decode(message.ok()?))),
+        Some(Err(_)) | None => Ok(None),
     }
 }
 
-/// Sends a reply. Fails if the client has disconnected or has stopped reading.
-async fn send(replies: &mut ReplySender<ChargedReply>, reply: ChargedReply) -> Result<(), ()> {
-    let bytes = match &reply.0.outcome {
+/// Sends a reply. If it exceeds the budget, the call fails with an unknown outcome instead.
+async fn send(
+    replies: &mut ReplySender<ChargedReply>,
+    charged: ChargedReply,
+) -> Result<(), Disconnected> {
+    let bytes = match &charged.reply.outcome {
         Some(Outcome::Receive(received)) => reply_bytes(&received.messages),
         _ => 0,
     };
-    match replies.send(reply, bytes).await {
+
+    match replies.send(charged, bytes).await {
         Ok(()) => Ok(()),
-        Err(SendFailure::Disconnected) => Err(()),
+        Err(SendFailure::Disconnected) => Err(Disconnected),
         // The leases remain; a retry under the same request id returns the messages.
-        Err(SendFailure::NoRoom((reply, permit))) => {
+        Err(SendFailure::BudgetExhausted(ChargedReply { reply, permit })) => {
             let error = ServiceError::unknown("too many responses are unread");
             let outcome = Some(Outcome::Failure(failure_of(&error.into())));
-            replies.send((ExchangeReply { outcome, ..reply }, permit), 0).await.map_err(drop)
+            let failure = ChargedReply { reply: ExchangeReply { outcome, ..reply }, permit };
+            replies.send(failure, 0).await.map_err(|_| Disconnected)
         }
     }
 }
@@ -155,6 +172,7 @@ fn call_span(call: Option<&Call>, traceparent: &str) -> Span {
         // Sends and receives join the traces of their messages.
         Some(Call::Send(_) | Call::Receive(_)) | None => return Span::none(),
     };
+
     tercet_proto::remote_span!(
         Some(traceparent),
         "queue.call",
@@ -169,12 +187,13 @@ async fn handle_call(client: Arc<StreamClient>, request: ChargedRequest) -> Char
     let span = call_span(call.as_ref(), &traceparent);
     // The client can make `traceparent` very long, so it is freed before a receive starts to wait.
     drop(traceparent);
+
     let outcome = match field_check {
         Err(error) if call.is_some() => Err(message_error_status(error)),
         _ => call_service(&client, call).instrument(span).await,
     };
     let outcome = outcome.unwrap_or_else(|status| Outcome::Failure(failure_of(&status)));
-    (ExchangeReply { correlation, outcome: Some(outcome) }, permit)
+    ChargedReply { reply: ExchangeReply { correlation, outcome: Some(outcome) }, permit }
 }
 
 async fn call_service(client: &StreamClient, call: Option<Call>) -> Result<Outcome, Status> {
@@ -219,14 +238,9 @@ mod tests {
         let attribute = MessageAttribute { value: vec![0; 6_000].into(), ..Default::default() };
         let messages = vec![Message { attributes: vec![attribute], ..Default::default() }];
         let outcome = Some(Outcome::Receive(ReceiveReply { messages }));
-        assert_eq!(
-            send(
-                &mut replies,
-                (ExchangeReply { correlation: 1, outcome }, BudgetPermit::empty(&budget))
-            )
-            .await,
-            Ok(())
-        );
+        let reply = ExchangeReply { correlation: 1, outcome };
+        let charged = ChargedReply { reply, permit: BudgetPermit::empty(&budget) };
+        assert!(send(&mut replies, charged).await.is_ok());
         assert!(budget.used_bytes() >= 6_000, "{} bytes", budget.used_bytes());
     }
 

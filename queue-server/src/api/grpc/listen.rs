@@ -30,6 +30,16 @@ use crate::api::limits::{
 };
 use crate::service::QueueService;
 
+/// Why the gRPC server of an address has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GrpcServerError {
+    /// The descriptors for reflection are invalid.
+    #[error(transparent)]
+    Reflection(#[from] tonic_reflection::server::Error),
+    #[error(transparent)]
+    Transport(#[from] tonic::transport::Error),
+}
+
 /// Serves until `stopped` is true, or until the server fails.
 pub(crate) async fn serve_grpc(
     service: QueueService,
@@ -38,8 +48,8 @@ pub(crate) async fn serve_grpc(
     listener: TcpListener,
     limiter: ConnectionLimiter,
     mut stopped: watch::Receiver<bool>,
-) -> Result<(), String> {
-    let standard_services = standard_services(&service, audience).map_err(|it| it.to_string())?;
+) -> Result<(), GrpcServerError> {
+    let standard_services = standard_services(&service, audience)?;
     let handlers = GrpcServices::new(service.clone(), audience);
     let services = handlers
         .add_routes(standard_services.into_axum_router())
@@ -74,8 +84,8 @@ pub(crate) async fn serve_grpc(
             // A closed channel stops the server, too.
             let _ = stopped.wait_for(|stopped| *stopped).await;
         })
-        .await
-        .map_err(|error| error.to_string())
+        .await?;
+    Ok(())
 }
 
 /// Health, and both versions of reflection. Python's client knows only the older one.

@@ -53,6 +53,7 @@ impl LongCalls {
             }
             *count += 1;
         }
+
         Ok(LongCall { calls: self.clone(), connection })
     }
 }
@@ -60,6 +61,7 @@ impl LongCalls {
 impl Drop for LongCall {
     fn drop(&mut self) {
         let Some(connection) = self.connection else { return };
+
         let mut counts = self.calls.counts.lock();
         if let Some(count) = counts.get_mut(&connection) {
             *count -= 1;

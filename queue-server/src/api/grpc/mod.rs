@@ -18,6 +18,6 @@ mod services;
 mod token_sessions;
 
 pub(crate) use authentication::CallAuthentication;
-pub(crate) use listen::serve_grpc;
+pub(crate) use listen::{GrpcServerError, serve_grpc};
 pub(crate) use routing::Audience;
 use services::GrpcServices;

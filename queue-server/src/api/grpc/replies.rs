@@ -1,4 +1,4 @@
-//! The replies that a stub cannot take as the service gives them to the other protocols.
+//! Adapts the few replies that gRPC clients need in another form than the other protocols do.
 
 use tercet_proto::Message;
 use tercet_proto::queue::v1::{ConfirmHalfReply, ListSchedulesReply, ListSubscriptionsReply};
@@ -6,6 +6,7 @@ use tercet_proto::queue::v1::{ConfirmHalfReply, ListSchedulesReply, ListSubscrip
 use crate::service::{ReplyBudget, ServiceResult, ensure_any_success};
 
 pub(super) trait AdaptedReply {
+    /// Changes the reply in place, or turns it into an error.
     fn adapt(&mut self) -> ServiceResult<()>;
 }
 

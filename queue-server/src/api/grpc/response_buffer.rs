@@ -18,8 +18,10 @@ use tonic::Status;
 
 use crate::api::limits::WRITE_STALL_TIMEOUT;
 
-/// A chunk of a stream takes no further reply at this size.
+/// Once a chunk of a stream has this size, the next reply begins a new one.
 const CHUNK_BYTES: usize = 32 * 1024;
+/// gRPC puts a compression flag and a length of four bytes before each message.
+const MESSAGE_PREFIX_BYTES: usize = 5;
 
 /// Limits the response of a call that is not a stream. If the budget is exhausted, a large response
 /// is replaced by an error with the outcome `unknown`, because the call may have been applied.
@@ -42,21 +44,23 @@ pub(super) fn reply_bytes(messages: &[Message]) -> usize {
 pub(super) fn stream_response<T: prost::Message + 'static>(
     replies: BoxStream<'static, Result<T, Status>>,
 ) -> Response {
-    let (mut replies, mut end) = (Some(replies), None);
+    // `replies` becomes `None` when the stream ends. `end` then has the status for the trailers.
+    let mut replies = Some(replies);
+    let mut end = None;
+
     let frames = futures::stream::poll_fn(move |context| {
         let mut chunk = Vec::new();
-        while let Some(open) = replies.as_mut().filter(|_| chunk.len() < CHUNK_BYTES) {
+        while chunk.len() < CHUNK_BYTES
+            && let Some(open) = &mut replies
+        {
             match open.poll_next_unpin(context) {
-                Poll::Ready(Some(Ok(reply))) => {
-                    let length = reply.encoded_len();
-                    chunk.reserve(5 + length);
-                    chunk.push(0);
-                    chunk.extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
-                    // Cannot fail: a vector grows.
-                    let _ = reply.encode(&mut chunk);
+                Poll::Ready(Some(Ok(reply))) => append_message(&mut chunk, &reply),
+                Poll::Ready(Some(Err(status))) => {
+                    end = Some(status);
+                    replies = None;
                 }
-                Poll::Ready(last) => {
-                    end = Some(last.and_then(Result::err).unwrap_or_else(|| Status::ok("")));
+                Poll::Ready(None) => {
+                    end = Some(Status::ok(""));
                     replies = None;
                 }
                 Poll::Pending if chunk.is_empty() => return Poll::Pending,
@@ -66,15 +70,26 @@ pub(super) fn stream_response<T: prost::Message + 'static>(
         if !chunk.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(Bytes::from(chunk)))));
         }
+
+        let Some(status) = end.take() else { return Poll::Ready(None) };
         let mut trailers = http::HeaderMap::new();
-        Poll::Ready(
-            end.take().map(|end| end.add_header(&mut trailers).map(|()| Frame::trailers(trailers))),
-        )
+        Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
     });
+
     let mut response = Response::new(Body::new(http_body_util::StreamBody::new(frames)));
     let content_type = http::HeaderValue::from_static("application/grpc");
     response.headers_mut().insert(http::header::CONTENT_TYPE, content_type);
     response
+}
+
+/// Appends a message in gRPC's framing, without compression.
+fn append_message(chunk: &mut Vec<u8>, message: &impl prost::Message) {
+    let length = message.encoded_len();
+    chunk.reserve(MESSAGE_PREFIX_BYTES + length);
+    chunk.push(0);
+    chunk.extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
+    // Cannot fail: a vector grows.
+    let _ = message.encode(chunk);
 }
 
 /// Why a reply was not sent.
@@ -82,7 +97,7 @@ pub(super) enum SendFailure<T> {
     /// The client is gone, or reads nothing.
     Disconnected,
     /// The budget for unread responses is exhausted.
-    NoRoom(T),
+    BudgetExhausted(T),
 }
 
 /// A reply of a stream, which is not encoded yet.
@@ -111,6 +126,7 @@ pub(super) fn reply_stream<T: Send + 'static>(
         |(mut receiver, permit)| async move {
             // The next poll means that the previous item was sent.
             drop(permit);
+
             let slot: Result<Buffered<ChargedReply<T>>, Status> = receiver.recv().await?;
             Some(match slot.map(|buffered| buffered.take()) {
                 Ok(Some(ChargedReply { reply, permit })) => (Ok(reply), (receiver, Some(permit))),
@@ -119,16 +135,20 @@ pub(super) fn reply_stream<T: Send + 'static>(
             })
         },
     );
+
     (ReplySender { sender, unread: VecDeque::new(), budget: budget.clone() }, stream.boxed())
 }
 
 impl<T> ReplySender<T> {
     /// Sends a reply of about `bytes`. Replies that the client does not read in time are dropped.
     pub(super) async fn send(&mut self, reply: T, bytes: usize) -> Result<(), SendFailure<T>> {
-        let Some(permit) = self.budget.hold(bytes) else { return Err(SendFailure::NoRoom(reply)) };
-        if !self.has_room(1) && !self.wait_for_room(1).await {
+        let Some(permit) = self.budget.try_reserve(bytes) else {
+            return Err(SendFailure::BudgetExhausted(reply));
+        };
+        if !self.has_capacity(1) && !self.wait_for_capacity(1).await {
             return Err(SendFailure::Disconnected);
         }
+
         let buffered = Buffered::new(ChargedReply { reply, permit });
         while self.unread.front().is_some_and(WeakBuffered::is_dropped) {
             self.unread.pop_front();
@@ -138,21 +158,24 @@ impl<T> ReplySender<T> {
     }
 
     /// Whether `count` more replies can be sent without a wait.
-    pub(super) fn has_room(&self, count: usize) -> bool {
+    pub(super) fn has_capacity(&self, count: usize) -> bool {
         self.sender.capacity() >= count
     }
 
-    /// Waits until [`Self::has_room`]. Returns `false` if the client is gone or reads nothing.
-    pub(super) async fn wait_for_room(&mut self, count: usize) -> bool {
+    /// Waits until [`Self::has_capacity`]. If the client is gone or reads nothing, frees its unread replies and
+    /// returns `false`.
+    pub(super) async fn wait_for_capacity(&mut self, count: usize) -> bool {
+        // All slots are promised to running calls. The caller drops this future when one of them ends.
         if count > self.sender.max_capacity() {
             return std::future::pending().await;
         }
-        let room = timeout(WRITE_STALL_TIMEOUT, self.sender.reserve_many(count)).await;
-        let has_room = room.is_ok_and(|room| room.is_ok());
-        if !has_room {
+
+        let reserved = timeout(WRITE_STALL_TIMEOUT, self.sender.reserve_many(count)).await;
+        let has_capacity = reserved.is_ok_and(|slots| slots.is_ok());
+        if !has_capacity {
             self.unread.drain(..).for_each(|reply| reply.discard());
         }
-        has_room
+        has_capacity
     }
 
     /// Ends the stream with an error, if its client is still there.
@@ -226,7 +249,7 @@ mod tests {
         assert_eq!(stream.next().await.map(Result::ok), Some(Some(1)));
         assert_eq!(budget.used_bytes(), 3_000, "it is being sent");
         assert!(replies.send(2, 3_000).await.is_ok());
-        assert!(matches!(replies.send(3, 5_000).await, Err(SendFailure::NoRoom(3))));
+        assert!(matches!(replies.send(3, 5_000).await, Err(SendFailure::BudgetExhausted(3))));
         assert!(replies.send(4, 1_000).await.is_ok());
         assert!(
             matches!(replies.send(5, 1_000).await, Err(SendFailure::Disconnected)),

@@ -36,9 +36,9 @@ impl Audience {
 /// What a follower does with a call that sends, receives or settles messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Routing {
-    /// It passes the call on to the leader.
+    /// It forwards the call to the leader.
     Forward,
-    /// It names the leader. That saves a hop for each later message.
+    /// It redirects the client to the leader. That saves a hop for each later message.
     Redirect,
 }
 

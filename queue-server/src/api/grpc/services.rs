@@ -130,8 +130,8 @@ fn run_receive<'a>(
     })
 }
 
-/// A client's receive as the service takes it. gRPC repeats the bytes of a call, so none is known to
-/// be a first attempt.
+/// Applies the defaults of a client's receive. gRPC's retries resend the same bytes, so `first_attempt` cannot
+/// be trusted.
 pub(super) fn with_defaults(call: ReceiveRequest) -> ReceiveRequest {
     ReceiveRequest { max_messages: call.max_messages.max(1), first_attempt: false, ..call }
 }
@@ -199,6 +199,7 @@ impl GrpcServices {
         let call = self.long_calls.begin(Some(peer))?;
         let replies =
             consume::consume(self.service.clone(), caller, routing, budget, requests).await?;
+
         let replies = replies.map(move |reply| {
             // The closure owns the `LongCall`, so the call counts until the stream is dropped.
             let _call = &call;
@@ -215,9 +216,13 @@ impl GrpcServices {
         budget: &Budget,
         requests: RequestMessages,
     ) -> axum::response::Response {
-        let (service, long_calls) = (self.service.clone(), self.long_calls.clone());
-        let client =
-            exchange::StreamClient { service, caller, routing, long_calls, connection: Some(peer) };
+        let client = exchange::StreamClient {
+            service: self.service.clone(),
+            caller,
+            routing,
+            long_calls: self.long_calls.clone(),
+            connection: Some(peer),
+        };
         stream_response(exchange::exchange(client, budget, requests))
     }
 }
@@ -243,10 +248,11 @@ impl UnaryService<Bytes> for UnaryCall {
         let Self { services, method } = self.clone();
         Box::pin(async move {
             let caller = caller_of(&request)?;
-            let client = request.extensions().get();
+
             // The call counts toward the limit of long calls until this guard is dropped.
+            let client = request.extensions().get();
             let _long_call =
-                method.is_long.then(|| services.long_calls.begin(client)).transpose()?;
+                if method.is_long { Some(services.long_calls.begin(client)?) } else { None };
 
             let routing = Routing::of(services.audience, request.metadata().as_ref());
             let reply =
@@ -256,6 +262,7 @@ impl UnaryService<Bytes> for UnaryCall {
     }
 }
 
+/// Adds the id under which the node has logged the call to an error.
 pub(super) fn with_request_id(mut status: Status, caller: &Caller) -> Status {
     if let Ok(id) = caller.origin.request_id.text().parse() {
         status.metadata_mut().insert(REQUEST_ID_HEADER, id);

@@ -1,5 +1,5 @@
-//! A client of gRPC assumes a role by sending its token with each call. It needs no STS, and renews nothing but
-//! the token. The node exchanges the token for a session, and uses that for the next calls too.
+//! A gRPC client assumes a role by sending its OIDC token with each call. It needs no STS, and only has to
+//! renew the token. The node exchanges the token for a session, and caches that for the next calls.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ const MAX_SESSIONS: NonZeroUsize = NonZeroUsize::new(10_000).expect("it is not z
 /// The recent sessions of this node.
 pub(super) struct TokenSessions {
     federation: Arc<Federation>,
-    /// Each session and its beginning, by the hash of its role and its token.
+    /// Each session and its start time, by the hash of its role and its token.
     recent: Mutex<LruCache<[u8; 32], (Credentials, Instant)>>,
 }
 

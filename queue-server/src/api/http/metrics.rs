@@ -6,8 +6,7 @@ use tercet_machine::ShardId;
 use tercet_monitoring::{add_health_metrics, add_node_metrics, shard_label};
 use tercet_proto::admin::v1::QuotaStatus;
 use tercet_queue_core::{
-    Departure, QueueId, QueueMachine, QueueStatus, QueueTotals, SubscriptionStatus, TopicId,
-    TopicStatus,
+    Departure, QueueMachine, QueueStatus, QueueTotals, SubscriptionStatus, TopicStatus,
 };
 use tercet_queue_directory::DirectoryMachine;
 use tercet_queue_directory::limits::MAX_NAMES;
@@ -26,14 +25,20 @@ struct Sample<S> {
     requests: RequestCounts,
 }
 
-/// A queue, with the age of its oldest visible message in milliseconds.
-type QueueSample = Sample<(QueueStatus, u64)>;
+struct QueueReading {
+    status: QueueStatus,
+    /// The age of the oldest message that is visible, in flight or in backoff.
+    oldest_age_ms: u64,
+}
+
+type QueueSample = Sample<QueueReading>;
 
 /// The page in Prometheus' text format.
 pub(super) async fn render(service: &QueueService) -> String {
     let (health, problems) = health_and_problems(service).await;
     let node = service.node();
     let tls = node.tls_listeners();
+
     let mut page = MetricsPage::new("tercet");
     add_node_metrics(
         &mut page,
@@ -42,6 +47,7 @@ pub(super) async fn render(service: &QueueService) -> String {
         &[&tls.grpc, &tls.public_grpc, &tls.http, &tls.tcp],
     );
     add_health_metrics(&mut page, &health, &problems);
+
     let help = "Duration of the requests that clients sent to this node";
     page.register("request_duration_seconds", help, service.request_durations().0.clone());
     let help = "Calls that this node refused or delayed because of overload";
@@ -51,48 +57,52 @@ pub(super) async fn render(service: &QueueService) -> String {
     page.counter("requests_delayed", help, service.load_shedder().delayed_calls());
     let help = "RSA signatures that this node has made for notifications of SNS";
     page.counter("notification_signatures", help, node.notifier.signature_count());
+
     let names =
         node.directory().and_then(|shard| shard.with_machine(DirectoryMachine::name_count).ok());
     page.gauge("names", "Names of queues and topics in use", names.unwrap_or(0) as u64);
     page.gauge("names_limit", "The most names that a cluster can have", MAX_NAMES as u64);
+
     let shards = node.shards();
     let queues: Vec<_> = shards.iter().flat_map(|shard| read_queues(node, shard)).collect();
     let topics: Vec<_> = shards.iter().flat_map(|shard| read_topics(node, shard)).collect();
-    add_queues(&mut page, &queues);
+    add_queue_gauges(&mut page, &queues);
+    add_queue_counters(&mut page, &queues);
     add_topics(&mut page, &topics);
     add_subscriptions(&mut page, &shards);
     add_blocked(&mut page, &shards);
     add_timer_lag(&mut page, &shards);
     add_quotas(&mut page, service::quota_statuses(service).unwrap_or_default());
+
     page.encode()
 }
 
 fn read_queues(node: &Node, shard: &RaftGroup<QueueMachine>) -> Vec<QueueSample> {
     let queues = shard.read_stale(|view| {
-        let sample = |(queue, name): (QueueId, &str)| {
+        let samples = view.machine.queue_names().filter_map(|(queue, name)| {
             let oldest = view.machine.oldest_unconsumed(view.rows, queue).ok().flatten();
-            let age_ms = oldest.map_or(0, |oldest| view.now.since(oldest));
+            let oldest_age_ms = oldest.map_or(0, |oldest| view.now.since(oldest));
             Some(Sample {
                 labels: queue_labels(name, shard.id()),
-                status: (view.machine.status(queue)?, age_ms),
+                status: QueueReading { status: view.machine.status(queue)?, oldest_age_ms },
                 requests: node.request_counters().of(shard.id(), queue.0),
             })
-        };
-        view.machine.queue_names().filter_map(sample).collect()
+        });
+        samples.collect()
     });
     queues.unwrap_or_default()
 }
 
 fn read_topics(node: &Node, shard: &RaftGroup<QueueMachine>) -> Vec<Sample<TopicStatus>> {
     let topics = shard.read_stale(|view| {
-        let sample = |(topic, name): (TopicId, &str)| {
+        let samples = view.machine.topic_names().filter_map(|(topic, name)| {
             Some(Sample {
                 labels: [vec![("topic", name.to_owned())], shard_label(shard.id())].concat(),
                 status: view.machine.topic_status(topic)?,
                 requests: node.request_counters().of(shard.id(), topic.0),
             })
-        };
-        view.machine.topic_names().filter_map(sample).collect()
+        });
+        samples.collect()
     });
     topics.unwrap_or_default()
 }
@@ -107,67 +117,114 @@ fn series<S, V>(samples: &[Sample<S>], value: impl Fn(&S) -> V) -> Vec<(Labels, 
     samples.iter().map(|sample| (sample.labels.clone(), value(&sample.status))).collect()
 }
 
-fn add_queues(page: &mut MetricsPage, queues: &[QueueSample]) {
-    let mut gauge = |name, help, value: fn(&QueueStatus) -> u64| {
-        page.gauges(name, help, series(queues, |(status, _)| value(status)));
-    };
-    gauge("queue_messages_visible", "Messages that can be received", |queue| queue.counts.visible);
-    gauge(
+fn add_queue_gauge(
+    page: &mut MetricsPage,
+    queues: &[QueueSample],
+    name: &str,
+    help: &str,
+    value: fn(&QueueStatus) -> u64,
+) {
+    page.gauges(name, help, series(queues, |queue| value(&queue.status)));
+}
+
+fn add_queue_gauges(page: &mut MetricsPage, queues: &[QueueSample]) {
+    add_queue_gauge(
+        page,
+        queues,
+        "queue_messages_visible",
+        "Messages that can be received",
+        |queue| queue.counts.visible,
+    );
+    add_queue_gauge(
+        page,
+        queues,
         "queue_messages_in_flight",
         "Messages that were received and are not deleted yet",
         |queue| queue.counts.leased,
     );
-    gauge(
+    add_queue_gauge(
+        page,
+        queues,
         "queue_messages_delayed",
         "Messages with a delay, in backoff, or waiting for the dead-letter queue",
         |queue| queue.counts.delayed,
     );
-    gauge("queue_messages_half", "Half messages that wait for a commit", |queue| queue.counts.half);
-    gauge("queue_messages_rewindable", "Messages kept for a rewind", |queue| {
-        queue.counts.rewindable
-    });
+    add_queue_gauge(
+        page,
+        queues,
+        "queue_messages_half",
+        "Half messages that wait for a commit",
+        |queue| queue.counts.half,
+    );
+    add_queue_gauge(
+        page,
+        queues,
+        "queue_messages_rewindable",
+        "Messages kept for a rewind",
+        |queue| queue.counts.rewindable,
+    );
+
     page.gauges(
         "queue_oldest_message_age_seconds",
         "Age of the oldest message that is visible, in flight or in backoff",
-        series(queues, |(_, age_ms)| seconds(*age_ms)),
+        series(queues, |queue| seconds(queue.oldest_age_ms)),
     );
-    let mut counter = |name, help, value: fn(&QueueStatus) -> u64| {
-        page.counters(name, help, series(queues, |(status, _)| value(status)));
-    };
-    counter("queue_messages_sent", "Messages sent", |queue| queue.totals.sent);
-    counter("queue_messages_received", "Deliveries", |queue| queue.totals.received);
-    counter(
+}
+
+fn add_queue_counter(
+    page: &mut MetricsPage,
+    queues: &[QueueSample],
+    name: &str,
+    help: &str,
+    value: fn(&QueueStatus) -> u64,
+) {
+    page.counters(name, help, series(queues, |queue| value(&queue.status)));
+}
+
+fn add_queue_counters(page: &mut MetricsPage, queues: &[QueueSample]) {
+    add_queue_counter(page, queues, "queue_messages_sent", "Messages sent", |queue| {
+        queue.totals.sent
+    });
+    add_queue_counter(page, queues, "queue_messages_received", "Deliveries", |queue| {
+        queue.totals.received
+    });
+    add_queue_counter(
+        page,
+        queues,
         "queue_messages_entered",
         "Messages that were sent, came from a topic or another queue, or were rewound",
         |queue| queue.totals.entered(),
     );
-    counter("queue_messages_redelivered", "Repeated deliveries", |queue| queue.totals.redelivered);
-    counter(
+    add_queue_counter(page, queues, "queue_messages_redelivered", "Repeated deliveries", |queue| {
+        queue.totals.redelivered
+    });
+    add_queue_counter(
+        page,
+        queues,
         "queue_conflicting_decisions",
         "Commits of half messages that were rolled back, and rollbacks of committed ones",
         |queue| queue.totals.conflicting_decisions,
     );
-    counter("queue_sent_bytes", "Size of the bodies sent", |queue| queue.totals.sent_bytes);
+    add_queue_counter(page, queues, "queue_sent_bytes", "Size of the bodies sent", |queue| {
+        queue.totals.sent_bytes
+    });
 
-    let left = queues.iter().flat_map(|queue| departures(&queue.labels, queue.status.0.totals));
+    let left =
+        queues.iter().flat_map(|sample| departures(&sample.labels, sample.status.status.totals));
     page.counters("queue_messages_left", "Messages that have left the queue, by reason", left);
     add_requests(page, "queue_", queues);
 }
 
-/// A series for each reason. To save series, a reason that nobody computes a rate of appears when it first occurs.
+/// One series for each reason. To limit the number of series, a rare reason appears only once it has occurred.
 fn departures(labels: &Labels, totals: QueueTotals) -> Vec<(Labels, u64)> {
     let mut series = Vec::new();
     for reason in Departure::ALL {
         let count = totals.left(reason);
-        if count > 0
-            || matches!(
-                reason,
-                Departure::Acked
-                    | Departure::DeadLettered
-                    | Departure::Expired
-                    | Departure::GivenUp
-            )
-        {
+        let is_always_shown = matches!(
+            reason,
+            Departure::Acked | Departure::DeadLettered | Departure::Expired | Departure::GivenUp
+        );
+        if count > 0 || is_always_shown {
             let mut labels = labels.clone();
             labels.push(("reason", reason.name().to_owned()));
             series.push((labels, count));
@@ -225,7 +282,8 @@ fn add_topics(page: &mut MetricsPage, topics: &[Sample<TopicStatus>]) {
 }
 
 fn add_quotas(page: &mut MetricsPage, statuses: Vec<QuotaStatus>) {
-    let (mut uses, mut limits) = (Vec::new(), Vec::new());
+    let mut uses = Vec::new();
+    let mut limits = Vec::new();
     for status in statuses {
         let quota = status.quota.unwrap_or_default();
         for (resource, used, limit) in [
@@ -234,10 +292,13 @@ fn add_quotas(page: &mut MetricsPage, statuses: Vec<QuotaStatus>) {
             ("sends_per_second", status.sends_per_s, quota.max_sends_per_s),
         ] {
             let labels = vec![("quota", quota.pattern.clone()), ("resource", resource.to_owned())];
-            limits.extend(limit.map(|limit| (labels.clone(), limit)));
+            if let Some(limit) = limit {
+                limits.push((labels.clone(), limit));
+            }
             uses.push((labels, used));
         }
     }
+
     page.gauges("quota_used", "What the queues and topics of a quota use", uses);
     page.gauges("quota_limit", "What a quota allows", limits);
 }
@@ -246,9 +307,10 @@ fn add_quotas(page: &mut MetricsPage, statuses: Vec<QuotaStatus>) {
 fn add_requests<S>(page: &mut MetricsPage, prefix: &str, samples: &[Sample<S>]) {
     for (request, name, help) in CountedRequest::ALL {
         if name.starts_with(prefix) {
-            let count =
-                |sample: &Sample<S>| (sample.labels.clone(), sample.requests[request as usize]);
-            page.counters(name, help, samples.iter().map(count));
+            let counts = samples
+                .iter()
+                .map(|sample| (sample.labels.clone(), sample.requests[request as usize]));
+            page.counters(name, help, counts);
         }
     }
 }
@@ -264,13 +326,15 @@ fn add_timer_lag(page: &mut MetricsPage, shards: &[RaftGroup<QueueMachine>]) {
         });
         lags.extend(labelled);
     }
+
     let help = "How long the earliest delay, visibility timeout, backoff or schedule of a queue or topic has been overdue";
     page.gauges("timer_lag_seconds", help, lags);
 }
 
 /// Adds the messages that wait because their target queue is missing or full.
 fn add_blocked(page: &mut MetricsPage, shards: &[RaftGroup<QueueMachine>]) {
-    let (mut counts, mut ages) = (Vec::new(), Vec::new());
+    let mut counts = Vec::new();
+    let mut ages = Vec::new();
     for shard in shards {
         let blocked = shard.read_stale(|view| (view.now, view.machine.blocked()));
         let Ok((now, sources)) = blocked else { continue };
@@ -286,6 +350,7 @@ fn add_blocked(page: &mut MetricsPage, shards: &[RaftGroup<QueueMachine>]) {
             ages.push((labels, seconds(now.since(source.since))));
         }
     }
+
     page.gauges("blocked_messages", "Messages that wait for a missing or full queue", counts);
     page.gauges("blocked_age_seconds", "Time since these messages were blocked", ages);
 }

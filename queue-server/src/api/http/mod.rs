@@ -20,7 +20,7 @@ use tercet_telemetry::MetricsAccess;
 pub(crate) use self::connection::{
     HttpConnection, head_bytes, origin_of, peer_ip, protect_connection,
 };
-pub(crate) use self::guard::Guard;
+pub(crate) use self::guard::{Checked, Guard};
 pub(crate) use self::unsigned_bodies::BodyBuffers;
 use crate::service::QueueService;
 
@@ -43,6 +43,7 @@ async fn readyz(State(service): State<QueueService>, request: Parts) -> (StatusC
     if node.shutdown().is_announced() {
         return (StatusCode::SERVICE_UNAVAILABLE, "the node is stopping\n".to_owned());
     }
+
     node.replica().wait_for_lookups().await;
     let reasons = node.not_ready_reasons();
     if reasons.is_empty() {
@@ -64,11 +65,12 @@ async fn metrics(
     State((service, access)): State<(QueueService, MetricsAccess)>,
     headers: HeaderMap,
 ) -> Response {
-    if let Err(text) =
-        access.check(headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()))
-    {
-        return (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, "Bearer")], text).into_response();
+    let authorization = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+    if let Err(denied) = access.check(authorization) {
+        return (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, "Bearer")], denied.to_string())
+            .into_response();
     }
-    ([(CONTENT_TYPE, tercet_telemetry::CONTENT_TYPE)], metrics::render(&service).await)
-        .into_response()
+
+    let page = metrics::render(&service).await;
+    ([(CONTENT_TYPE, tercet_telemetry::CONTENT_TYPE)], page).into_response()
 }

@@ -1,5 +1,5 @@
-//! Charges the read buffer of an HTTP connection. A large request makes it grow, and it never
-//! shrinks.
+//! Charges the read buffer of an HTTP connection to a memory budget. A large request makes the buffer grow,
+//! and it never shrinks.
 
 use std::io::{Error, IoSlice};
 use std::pin::Pin;
@@ -23,21 +23,25 @@ struct Charges {
     /// For the read buffer, once a large request has made it grow.
     buffer: Option<BudgetPermit>,
     /// The owner's budget for large requests that are not yet answered. Before a caller has
-    /// authenticated, the limit for the connections of strangers applies instead.
+    /// authenticated, the limit on unauthenticated connections applies instead.
     arrivals: Option<Budget>,
     /// For the read buffer, until that request is answered.
     arrival: Option<BudgetPermit>,
 }
 
 impl ReadBuffer {
-    /// Returns `false` if the request has become large and its owner has no room for it.
+    /// Returns `false` if the request has become large and its owner's budget is exhausted.
     fn count_read(&self, bytes: usize) -> bool {
         let memory = &mut *self.0.lock();
         memory.read_bytes += bytes;
+
         let is_charged = memory.buffer.is_some() || memory.arrival.is_some();
-        let is_due = memory.read_bytes > LARGE_HTTP_REQUEST_BYTES && !is_charged;
-        let Some(budget) = memory.arrivals.as_ref().filter(|_| is_due) else { return true };
-        memory.arrival = budget.hold(MAX_HTTP_HEADER_BYTES);
+        if is_charged || memory.read_bytes <= LARGE_HTTP_REQUEST_BYTES {
+            return true;
+        }
+
+        let Some(budget) = &memory.arrivals else { return true };
+        memory.arrival = budget.try_reserve(MAX_HTTP_HEADER_BYTES);
         memory.arrival.is_some()
     }
 
@@ -47,14 +51,17 @@ impl ReadBuffer {
     }
 
     /// Charges the read buffer after a large request, until the connection ends. Returns `false` if
-    /// the budget has no room, so that the connection must end now.
+    /// the budget is exhausted, so that the connection must end now.
     pub(super) fn charge_buffer(&self, budget: impl FnOnce() -> Budget) -> bool {
         let mut memory = self.0.lock();
         memory.arrival = None;
         if std::mem::take(&mut memory.read_bytes) <= LARGE_HTTP_REQUEST_BYTES {
             return true;
         }
-        memory.buffer = memory.buffer.take().or_else(|| budget().hold(MAX_HTTP_HEADER_BYTES));
+
+        if memory.buffer.is_none() {
+            memory.buffer = budget().try_reserve(MAX_HTTP_HEADER_BYTES);
+        }
         memory.buffer.is_some()
     }
 }
@@ -79,6 +86,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for CountedStream<S> {
     ) -> Poll<Result<(), Error>> {
         let filled_before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+
         if !self.read_buffer.count_read(buffer.filled().len() - filled_before) {
             return Poll::Ready(Err(std::io::ErrorKind::OutOfMemory.into()));
         }

@@ -39,7 +39,7 @@ impl BodyBuffers {
 
     /// Bytes of the budget that are in use.
     #[cfg(test)]
-    pub(crate) fn held_bytes(&self) -> usize {
+    pub(crate) fn used_bytes(&self) -> usize {
         self.budget.whole().used_bytes()
     }
 }

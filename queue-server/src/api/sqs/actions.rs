@@ -56,7 +56,7 @@ pub(super) struct SqsCall<'a> {
     /// The key id in the signature. A server that accepts any key has not checked it.
     pub(super) key_id: &'a str,
     pub(super) chaos: Option<&'a Chaos>,
-    /// How long it has waited for its turn.
+    /// How long the call has waited for admission.
     pub(super) throttled_for: Duration,
     /// How often a test server was reset before the call began.
     pub(super) earlier_resets: u64,
@@ -65,8 +65,10 @@ pub(super) struct SqsCall<'a> {
 /// A running action. Each has a box of its own size, so the frequent ones use little memory.
 pub(super) type ActionFuture<'a> = BoxFuture<'a, SqsResult<EncodedResponse>>;
 
-/// Starts the action `$method` of a call, with the parameters that the method declares. An action
-/// on a queue URL names their type, and the permission that it needs on the queue.
+/// Starts the action `$method` of a call, with the parameters that the method declares.
+///
+/// The second form is for an action on a queue URL. It also names the type of the parameters, and the
+/// permission that the action needs on the queue.
 macro_rules! action {
     ($call:ident.$method:ident($params:ident)) => {
         Box::pin(async move { Ok($call.encode(&$call.$method($params.decode()?).await?)) })
@@ -77,6 +79,7 @@ macro_rules! action {
             let url = params.queue_url.take();
             let queue = $call.queue_name(url.as_deref())?;
             $call.authorize($permission, queue)?;
+
             if $call.earlier_resets > 0 {
                 $call.service.restore_after_reset(queue).await?;
             }
@@ -96,6 +99,7 @@ impl SqsCall<'_> {
     pub(super) fn run(&self, params: EncodedParams) -> SqsResult<ActionFuture<'_>> {
         use Permission::{Manage, Read, Receive, Send};
         let has_queue_path = || queue_in_path(self.parts.uri.path()).is_some();
+
         Ok(match self.action {
             "SendMessage" => action!(self.send_message(params: SendParams), Send),
             "SendMessageBatch" => action!(self.send_message_batch(params: Batch<_>), Send),
@@ -134,17 +138,24 @@ impl SqsCall<'_> {
         if !is_parameter_error(&error) {
             return error;
         }
+
         self.read_attributes(queue).await.err().unwrap_or(error)
     }
 
     /// The name of the queue: the last segment of `url` or, without one, of the request's path.
     /// The host and the account in the URL are ignored.
     pub(super) fn queue_name<'a>(&'a self, url: Option<&'a str>) -> SqsResult<&'a str> {
-        let url =
-            url.filter(|url| !url.is_empty()).or_else(|| queue_in_path(self.parts.uri.path()));
-        let url = url.ok_or_else(|| SqsError::missing("QueueUrl"))?;
-        let name = url.trim_end_matches('/').rsplit(['/', ':']).next();
-        name.filter(|name| is_queue_name(name)).ok_or_else(SqsError::no_queue)
+        let url = match url {
+            Some(url) if !url.is_empty() => url,
+            _ => {
+                queue_in_path(self.parts.uri.path()).ok_or_else(|| SqsError::missing("QueueUrl"))?
+            }
+        };
+
+        match url.trim_end_matches('/').rsplit(['/', ':']).next() {
+            Some(name) if is_queue_name(name) => Ok(name),
+            _ => Err(SqsError::no_queue()),
+        }
     }
 
     /// Identifies the call across the retries of an AWS SDK, which repeat its invocation id. The key
@@ -154,12 +165,14 @@ impl SqsCall<'_> {
         if invocation.is_empty() {
             return String::new();
         }
+
         // The query protocol may have its parameters in the URI.
         let uri = self.parts.uri.path_and_query().map_or("", |uri| uri.as_str());
         let mut digest = Sha256::new_with_prefix(self.body_hash);
         for part in [self.caller.name(), "\n", invocation, "\n", uri] {
             digest.update(part);
         }
+
         // Each key is stored for five minutes; 128 bits are enough.
         BASE64_STANDARD_NO_PAD.encode(&digest.finalize()[..16])
     }
@@ -186,25 +199,28 @@ impl SqsCall<'_> {
             _ if self.has_tls => "https",
             _ => "http",
         };
-        // A host name has at most 253 characters.
-        let is_host = |host: &&str| host.len() < 260 && host.parse::<Authority>().is_ok();
+
         let hosts = [forwarded(self.parts, "x-forwarded-host"), header(self.parts, "host")];
-        format!("{scheme}://{}", hosts.into_iter().find(is_host).unwrap_or("localhost"))
+        let host = hosts.into_iter().find(|host| is_valid_host(host)).unwrap_or("localhost");
+        format!("{scheme}://{host}")
     }
 
     pub(super) fn queue_arn(&self, queue: &str) -> String {
         arn("sqs", self.region, queue)
     }
 
-    /// The ARN of a queue as a client has `written` it, unless that names another queue by now.
+    /// The ARN of a queue. It keeps the spelling that a client has `written`, if that still names this queue.
     pub(super) fn queue_arn_as(&self, written: Option<&str>, queue: &str) -> String {
-        let written = written.filter(|arn| queue_in_arn(arn) == Some(queue));
-        written.map_or_else(|| self.queue_arn(queue), str::to_owned)
+        match written {
+            Some(arn) if queue_in_arn(arn) == Some(queue) => arn.to_owned(),
+            _ => self.queue_arn(queue),
+        }
     }
 
     /// Checks that the caller has `permission` on the queue or topic `name`.
     pub(super) fn authorize(&self, permission: Permission, name: &str) -> SqsResult<()> {
         self.authorize_grant(permission, name)?;
+
         let kind =
             if self.protocol == SqsProtocol::Sns { NameKind::Topic } else { NameKind::Queue };
         Ok(self.service.check_transport(self.caller, self.action, kind, permission, name)?)
@@ -240,14 +256,22 @@ impl SqsCall<'_> {
     }
 }
 
-/// Not an `async fn`, which would have room for `call` twice.
+/// Fails with an unknown outcome if `call` takes longer than `limit`.
+///
+/// This is not an `async fn`, because the future of one would store `call` twice.
 pub(super) fn with_timeout<T>(
     limit: Duration,
     call: impl Future<Output = ServiceResult<T>>,
 ) -> impl Future<Output = ServiceResult<T>> {
-    let timed_out =
-        |_| Err(ServiceError::unknown("the leader of the queue did not respond in time"));
-    timeout(limit, call).map(move |result| result.unwrap_or_else(timed_out))
+    timeout(limit, call).map(|result| match result {
+        Ok(reply) => reply,
+        Err(_) => Err(ServiceError::unknown("the leader of the queue did not respond in time")),
+    })
+}
+
+/// A host name has at most 253 characters, and a port may follow it.
+fn is_valid_host(host: &str) -> bool {
+    host.len() < 260 && host.parse::<Authority>().is_ok()
 }
 
 fn is_parameter_error(error: &SqsError) -> bool {
@@ -257,13 +281,13 @@ fn is_parameter_error(error: &SqsError) -> bool {
 
 /// Whether `text` can be the id of a batch entry or the label of a permission.
 pub(super) fn is_label(text: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-    (1..=80).contains(&text.len()) && text.bytes().all(is_allowed)
+    (1..=80).contains(&text.len())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
 /// The name in the path of a queue's URL: `/ACCOUNT/NAME`, or ElasticMQ's `/queue/NAME`.
 pub(super) fn queue_in_path(path: &str) -> Option<&str> {
     let (account, name) = path.trim_matches('/').split_once('/')?;
     let is_account = account == "queue" || account.bytes().all(|byte| byte.is_ascii_digit());
-    (is_account && !name.contains('/')).then_some(name)
+    if is_account && !name.contains('/') { Some(name) } else { None }
 }

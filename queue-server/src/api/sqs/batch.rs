@@ -64,14 +64,18 @@ impl EntryIds {
                 entries.len()
             )));
         }
+
         let mut ids = Vec::with_capacity(entries.len());
         for entry in entries {
-            let id = id_of(entry).take().filter(|id| is_label(id)).ok_or_else(|| {
-                SqsErrorKind::InvalidEntryId.because(
-                    "A batch entry id can only contain alphanumeric characters, hyphens and \
-                     underscores. It can be at most 80 letters long.",
-                )
-            })?;
+            let id = match id_of(entry).take() {
+                Some(id) if is_label(&id) => id,
+                _ => {
+                    return Err(SqsErrorKind::InvalidEntryId.because(
+                        "A batch entry id can only contain alphanumeric characters, hyphens and \
+                         underscores. It can be at most 80 letters long.",
+                    ));
+                }
+            };
             if ids.contains(&id) {
                 return Err(SqsErrorKind::EntryIdsNotDistinct.because(format!("Id {id} repeated.")));
             }
@@ -111,16 +115,21 @@ impl EntryIds {
     }
 }
 
-/// Returns one result per entry, in order. An invalid entry keeps its error. `outcomes` has those
-/// of the valid entries only, and `merge` makes a result of each.
+/// Returns one result for each entry, in order. An invalid entry keeps its error. `outcomes` has one item
+/// for each valid entry, and `merge` combines the two into a result.
 pub(super) fn merge_results<E, O, T>(
     entries: impl IntoIterator<Item = SqsResult<E>>,
     outcomes: impl IntoIterator<Item = O>,
     merge: impl Fn(E, O) -> SqsResult<T>,
 ) -> impl Iterator<Item = SqsResult<T>> {
     let mut outcomes = outcomes.into_iter();
-    let missing = || SqsErrorKind::InternalFailure.because("The entry has no result.");
-    entries.into_iter().map(move |entry| merge(entry?, outcomes.next().ok_or_else(missing)?))
+    entries.into_iter().map(move |entry| {
+        let entry = entry?;
+        match outcomes.next() {
+            Some(outcome) => merge(entry, outcome),
+            None => Err(SqsErrorKind::InternalFailure.because("The entry has no result.")),
+        }
+    })
 }
 
 /// Refuses a batch with a total size above `max_bytes`.
@@ -128,6 +137,7 @@ pub(super) fn check_batch_bytes(bytes: usize, max_bytes: u32) -> SqsResult<()> {
     if bytes <= max_bytes as usize {
         return Ok(());
     }
+
     Err(SqsErrorKind::BatchTooLong.because(format!(
         "Batch requests cannot be longer than {max_bytes} bytes. You have sent {bytes} bytes."
     )))

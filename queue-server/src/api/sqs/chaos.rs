@@ -1,7 +1,8 @@
 //! `tercet dev --chaos`: does on purpose what SQS is allowed to do, and Tercet normally does not.
 //!
 //! The choices come from one seeded generator, so the same calls in the same order meet the same
-//! events. FIFO queues keep their promises, and only have failed calls. The service makes the duplicates.
+//! events. FIFO queues keep their guarantees, so their calls can only fail. Duplicates are injected by the
+//! service, not here.
 //!
 //! Source: "Amazon SQS at-least-once delivery" and "Amazon SQS short and long polling" in the SQS
 //! Developer Guide.
@@ -30,7 +31,7 @@ const REORDERED_MESSAGES: u32 = 5;
 enum Failure {
     Throttled,
     Unavailable,
-    /// It is applied, and its answer is an error all the same.
+    /// The call is applied, but its response is an error.
     Internal,
 }
 
@@ -45,7 +46,7 @@ impl Chaos {
         Self { seed, rng: Mutex::new(StdRng::seed_from_u64(seed)) }
     }
 
-    /// Begins again with the first choice.
+    /// Resets the generator to its seed.
     pub(crate) fn restart(&self) {
         *self.rng.lock() = StdRng::seed_from_u64(self.seed);
     }
@@ -54,8 +55,8 @@ impl Chaos {
         self.rng.lock().random_ratio(1, odds)
     }
 
-    /// Runs an action, or lets it fail. The retries of an SDK succeed, so code that relies on them
-    /// passes with each seed. So do the calls of a client without retries, such as the polls of Celery.
+    /// Runs an action, or injects a failure. Only the first attempt of an AWS SDK can fail, so code that relies
+    /// on its retries passes with every seed. So do clients that never retry, such as Celery's pollers.
     pub(super) async fn run(
         &self,
         call: &SqsCall<'_>,
@@ -63,10 +64,12 @@ impl Chaos {
     ) -> SqsResult<EncodedResponse> {
         let is_receive = call.action == "ReceiveMessage";
         let prefixes = ["SendMessage", "DeleteMessage", "ChangeMessageVisibility", "Publish"];
-        let is_about_messages = is_receive || prefixes.iter().any(|it| call.action.starts_with(it));
+        let is_about_messages =
+            is_receive || prefixes.iter().any(|prefix| call.action.starts_with(prefix));
         if !is_about_messages || !call.is_first_attempt() || !self.happens(FAILURE_ODDS) {
             return action.await;
         }
+
         let failures = [Failure::Throttled, Failure::Unavailable, Failure::Internal];
         let failure = failures.choose(&mut *self.rng.lock()).copied();
         let kind = match failure {
@@ -80,7 +83,7 @@ impl Chaos {
         Err(kind.because("This failure comes from tercet dev --chaos. Try again."))
     }
 
-    /// A receive that may be empty, or out of order.
+    /// A receive that may return no messages, or return them out of order.
     pub(super) async fn receive(
         &self,
         call: &SqsCall<'_>,
@@ -88,21 +91,24 @@ impl Chaos {
         is_short_poll: bool,
     ) -> ServiceResult<Vec<Message>> {
         let queue = request.queue.clone();
-        let attributes = service::local_attributes(call.service, &queue);
-        let Some(attributes) = attributes.filter(|_| !is_fifo(&queue)) else {
-            return call.receive_with_retries(|| request.clone()).await;
+        let attributes = match service::local_attributes(call.service, &queue) {
+            Some(attributes) if !is_fifo(&queue) => attributes,
+            _ => return call.receive_with_retries(|| request.clone()).await,
         };
         if is_short_poll && self.happens(EMPTY_POLL_ODDS) {
             return Ok(Vec::new());
         }
+
         let wanted = request.max_messages as usize;
-        // The surplus is returned. That is not possible without a lease, and would use up a rate.
+        // To reorder, receive more messages than wanted and put the surplus back. That needs a lease, and
+        // the surplus would count against a rate limit.
         let has_lease = request.lease_ms.unwrap_or(attributes.visibility_timeout_s.into()) > 0;
-        let of_tenants = attributes.tenants.values().filter_map(|limits| limits.max_rate);
-        let mut rates = of_tenants.chain([attributes.max_rate, attributes.tenant_max_rate]);
+        let tenant_rates = attributes.tenants.values().filter_map(|limits| limits.max_rate);
+        let mut rates = tenant_rates.chain([attributes.max_rate, attributes.tenant_max_rate]);
         if has_lease && rates.all(|rate| rate.count == 0) {
             request.max_messages += REORDERED_MESSAGES;
         }
+
         // The service has shuffled them.
         let mut messages = call.receive_with_retries(|| request.clone()).await?;
         if messages.len() > wanted {

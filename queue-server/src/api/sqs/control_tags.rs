@@ -2,17 +2,27 @@
 //! are ordinary tags, so the same code runs there.
 //!
 //! Terraform expects a tag to read back as it was written. So if a value is not in its usual form,
-//! or names the default, its spelling is kept in the metadata. It is shown while it still means the
-//! attribute's value.
+//! or is the default, its original spelling is stored in the metadata. That spelling is shown for as
+//! long as it still means the attribute's value.
 
 use std::collections::BTreeMap;
 
+use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use tercet_proto::attributes::{Attribute, tag_attributes};
-use tercet_proto::controls::{SPELLING_PREFIX, setting_of_tag};
+use tercet_proto::controls::{SPELLING_PREFIX, SettingError, setting_of_tag};
 use tercet_proto::queue::v1::QueueAttributes;
 
 const PREFIX: &str = "tercet:";
 const TENANT: &str = "tercet:tenant:";
+
+/// What is wrong with a tag.
+#[derive(Debug, thiserror::Error)]
+enum TagError {
+    #[error("it is none of {} and {TENANT}NAME", keys().collect::<Vec<_>>().join(", "))]
+    UnknownKey,
+    #[error(transparent)]
+    InvalidValue(#[from] SettingError),
+}
 
 /// The keys of all tags but those of single tenants.
 fn keys() -> impl Iterator<Item = String> {
@@ -33,25 +43,30 @@ fn default_of(key: &str) -> &'static str {
     attribute_of(key).map_or("default", |attribute| attribute.default)
 }
 
-/// Errors: a sentence about the key or the value.
-fn parse(attributes: &mut QueueAttributes, key: &str, text: &str) -> Result<(), String> {
+/// Parses a tag into the attribute that it stands for.
+fn parse(attributes: &mut QueueAttributes, key: &str, text: &str) -> Result<(), TagError> {
     if let Some(attribute) = attribute_of(key) {
-        return attribute.set(attributes, text);
+        return Ok(attribute.set(attributes, text)?);
     }
-    let Some(tenant) = key.strip_prefix(TENANT) else {
-        let keys: Vec<String> = keys().collect();
-        return Err(format!("it is none of {} and {TENANT}NAME", keys.join(", ")));
-    };
+
+    let tenant = key.strip_prefix(TENANT).ok_or(TagError::UnknownKey)?;
     attributes.tenants.insert(tenant.to_owned(), text.parse()?);
     Ok(())
+}
+
+fn invalid_tag(key: &str, error: &TagError) -> SqsError {
+    SqsError::invalid(format!("Invalid tag {key}: {error}."))
 }
 
 /// The usual form of a tag's value.
 fn format(attributes: &QueueAttributes, key: &str) -> String {
     if let Some(attribute) = attribute_of(key) {
-        let value = attribute.get(attributes);
-        return value.map_or_else(|| attribute.default.to_owned(), |value| value.to_string());
+        return match attribute.get(attributes) {
+            Some(value) => value.to_string(),
+            None => attribute.default.to_owned(),
+        };
     }
+
     let limits = key.strip_prefix(TENANT).and_then(|tenant| attributes.tenants.get(tenant));
     limits.copied().unwrap_or_default().to_string()
 }
@@ -61,9 +76,10 @@ pub(super) fn spelling_key(key: &str) -> String {
     format!("{SPELLING_PREFIX}{key}")
 }
 
-/// Sets the attribute that a tag stands for. Errors: a sentence that names the tag.
-pub(super) fn set(attributes: &mut QueueAttributes, key: &str, text: String) -> Result<(), String> {
-    parse(attributes, key, &text).map_err(|reason| format!("Invalid tag {key}: {reason}."))?;
+/// Sets the attribute that a tag stands for. Errors: `InvalidParameterValue`, which names the tag.
+pub(super) fn set(attributes: &mut QueueAttributes, key: &str, text: String) -> SqsResult<()> {
+    parse(attributes, key, &text).map_err(|error| invalid_tag(key, &error))?;
+
     if text != format(attributes, key) || text == default_of(key) {
         attributes.metadata.insert(spelling_key(key), text);
     }
@@ -71,38 +87,50 @@ pub(super) fn set(attributes: &mut QueueAttributes, key: &str, text: String) -> 
 }
 
 /// Resets the attribute that a tag stands for. Errors: as [`set`].
-pub(super) fn reset(attributes: &mut QueueAttributes, key: &str) -> Result<(), String> {
-    parse(attributes, key, default_of(key))
-        .map_err(|reason| format!("Invalid tag {key}: {reason}."))
+pub(super) fn reset(attributes: &mut QueueAttributes, key: &str) -> SqsResult<()> {
+    parse(attributes, key, default_of(key)).map_err(|error| invalid_tag(key, &error))
 }
 
-/// Checks that a queue has a tag already. Errors: a sentence that names the tag.
-pub(super) fn check_same(
-    attributes: &QueueAttributes,
-    key: &str,
-    text: &str,
-) -> Result<(), String> {
-    let mut meant = QueueAttributes::default();
-    parse(&mut meant, key, text)?;
+/// Checks that an existing queue already has this tag. Errors: `QueueNameExists`.
+pub(super) fn check_same(attributes: &QueueAttributes, key: &str, text: &str) -> SqsResult<()> {
+    let mut wanted = QueueAttributes::default();
+    parse(&mut wanted, key, text)
+        .map_err(|error| SqsErrorKind::QueueNameExists.because(error.to_string()))?;
+
     let current = format(attributes, key);
-    if format(&meant, key) == current {
-        return Ok(());
+    if format(&wanted, key) != current {
+        return Err(SqsErrorKind::QueueNameExists.because(format!(
+            "A queue already exists with the same name and the value {current} for tag {key}"
+        )));
     }
-    Err(format!("A queue already exists with the same name and the value {current} for tag {key}"))
+    Ok(())
 }
 
 /// The tags that stand for these attributes.
 pub(super) fn list(attributes: &QueueAttributes) -> BTreeMap<String, String> {
-    let of_tenants = attributes.tenants.keys().map(|tenant| format!("{TENANT}{tenant}"));
-    let keys = keys().chain(of_tenants);
-    let usual = keys.map(|key| (format(attributes, &key), key));
-    let usual = usual.filter(|(text, key)| text != default_of(key)).map(|(text, key)| (key, text));
-    let spelled = attributes.metadata.iter().filter_map(|(key, text)| {
-        let (key, mut meant) = (key.strip_prefix(SPELLING_PREFIX)?, QueueAttributes::default());
-        parse(&mut meant, key, text).ok()?;
-        (format(&meant, key) == format(attributes, key)).then(|| (key.to_owned(), text.clone()))
-    });
-    usual.chain(spelled).collect()
+    let mut tags = BTreeMap::new();
+    let tenant_keys = attributes.tenants.keys().map(|tenant| format!("{TENANT}{tenant}"));
+    for key in keys().chain(tenant_keys) {
+        let text = format(attributes, &key);
+        if text != default_of(&key) {
+            tags.insert(key, text);
+        }
+    }
+
+    // A stored spelling replaces the usual form.
+    for (metadata_key, spelling) in &attributes.metadata {
+        if let Some(key) = metadata_key.strip_prefix(SPELLING_PREFIX)
+            && means_current_value(attributes, key, spelling)
+        {
+            tags.insert(key.to_owned(), spelling.clone());
+        }
+    }
+    tags
+}
+
+fn means_current_value(attributes: &QueueAttributes, key: &str, text: &str) -> bool {
+    let mut parsed = QueueAttributes::default();
+    parse(&mut parsed, key, text).is_ok() && format(&parsed, key) == format(attributes, key)
 }
 
 #[cfg(test)]

@@ -177,7 +177,10 @@ impl SqsError {
 
 /// Truncates a caller's value for use in an error text.
 pub(super) fn echo(value: &str) -> &str {
-    value.char_indices().nth(MAX_ECHO_CHARS).map_or(value, |(end, _)| &value[..end])
+    match value.char_indices().nth(MAX_ECHO_CHARS) {
+        Some((end, _)) => &value[..end],
+        None => value,
+    }
 }
 
 /// The state machine's refusal with this number.
@@ -190,6 +193,7 @@ pub(super) fn refusal_of(number: u32) -> Option<Refusal> {
 impl From<ServiceError> for SqsError {
     fn from(error: ServiceError) -> Self {
         use SqsErrorKind as Kind;
+
         let kind = match &error {
             ServiceError::RateLimited { .. } => Kind::RequestThrottled,
             ServiceError::NotLeader { .. }
@@ -197,6 +201,7 @@ impl From<ServiceError> for SqsError {
             | ServiceError::NotApplied { .. } => Kind::ServiceUnavailable,
             ServiceError::Unknown { .. } => Kind::InternalFailure,
             _ if error.is(ServiceRefusal::QueueNotFound) => return Self::no_queue(),
+            // Only the generic text is replaced by AWS's. A more specific one is kept.
             _ if error == ServiceRefusal::KeyWrong.into() => return Self::unknown_key(),
             _ if error.is(ServiceRefusal::KeyWrong) => Kind::InvalidClientTokenId,
             _ if error.is(ServiceRefusal::QueueQuotaExceeded) => Kind::OverLimit,
@@ -223,6 +228,7 @@ impl From<ServiceError> for SqsError {
                 _ => Kind::InvalidParameterValue,
             },
         };
+
         kind.because(error.to_string())
     }
 }

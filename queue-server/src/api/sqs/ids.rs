@@ -30,14 +30,22 @@ pub(super) fn page_token(last: &str) -> String {
 /// empty.
 pub(super) fn page_start(token: Option<&str>) -> SqsResult<String> {
     let Some(token) = token else { return Ok(String::new()) };
-    let last = decode_json(token).and_then(|token| token["last"].as_str().map(str::to_owned));
-    last.ok_or_else(|| SqsError::invalid("Invalid NextToken value."))
+
+    let decoded = decode_json(token).unwrap_or_default();
+    match decoded["last"].as_str() {
+        Some(last) => Ok(last.to_owned()),
+        None => Err(SqsError::invalid("Invalid NextToken value.")),
+    }
 }
 
 /// Decodes JSON in Base64.
 pub(super) fn decode_json(text: &str) -> Option<Value> {
     const MAX_BYTES: usize = 1_024;
-    let bytes = BASE64_STANDARD.decode(text).ok().filter(|bytes| bytes.len() <= MAX_BYTES)?;
+
+    let bytes = BASE64_STANDARD.decode(text).ok()?;
+    if bytes.len() > MAX_BYTES {
+        return None;
+    }
     serde_json::from_slice(&bytes).ok()
 }
 

@@ -45,9 +45,14 @@ pub(super) fn parse_attributes(
             attributes.len()
         )));
     }
-    let parse =
-        |(name, value): (String, _)| check_name(&name).and_then(|()| parse_attribute(&name, value));
-    attributes.into_iter().map(parse).collect()
+
+    attributes
+        .into_iter()
+        .map(|(name, value)| {
+            check_name(&name)?;
+            parse_attribute(&name, value)
+        })
+        .collect()
 }
 
 /// Parses the parameter `MessageSystemAttributes`, which may contain only [`TRACE_HEADER`].
@@ -70,11 +75,13 @@ pub(super) fn parse_trace_header(
 }
 
 pub(super) fn check_name(name: &str) -> SqsResult<()> {
-    let is_allowed = |character: char| character.is_alphanumeric() || "_-.".contains(character);
     let lowercase = name.to_ascii_lowercase();
     let reason = if !(1..=MAX_NAME_CHARS).contains(&name.chars().count()) {
         "must be 1 to 256 characters long"
-    } else if !name.chars().all(is_allowed) {
+    } else if !name
+        .chars()
+        .all(|character| character.is_alphanumeric() || "_-.".contains(character))
+    {
         "can only contain alphanumeric characters, hyphens, underscores and dots"
     } else if lowercase.starts_with("aws.") || lowercase.starts_with("amazon.") {
         "must not start with 'AWS.' or 'Amazon.'"
@@ -86,35 +93,48 @@ pub(super) fn check_name(name: &str) -> SqsResult<()> {
     Err(SqsError::invalid(format!("Message (user) attribute name '{}' {reason}.", echo(name))))
 }
 
+/// Validates the type and the value of an attribute, but not its name.
 pub(super) fn parse_attribute(name: &str, value: AttributeValue) -> SqsResult<MessageAttribute> {
-    let invalid = |reason: &str| {
-        SqsError::invalid(format!("Message (user) attribute '{}' {reason}.", echo(name)))
-    };
-    let data_type = value.data_type.filter(|text| !text.is_empty());
-    let data_type = data_type.ok_or_else(|| invalid("must contain a non-empty attribute type"))?;
+    let data_type = value.data_type.unwrap_or_default();
+    if data_type.is_empty() {
+        return Err(invalid_attribute(name, "must contain a non-empty attribute type"));
+    }
     let base_type = base_type(&data_type);
     if !["String", "Number", "Binary"].contains(&base_type)
         || data_type.chars().count() > MAX_NAME_CHARS
         || !data_type.chars().all(is_xml_char)
     {
-        return Err(invalid(
+        return Err(invalid_attribute(
+            name,
             "has an invalid type. It must be Binary, Number or String, optionally followed by a \
              dot and a label, and at most 256 characters long",
         ));
     }
+
     let text = if base_type == "Binary" { value.binary_value } else { value.string_value };
-    let text = text.filter(|text| !text.is_empty());
-    let text = text
-        .ok_or_else(|| invalid(&format!("must contain a non-empty value of type '{base_type}'")))?;
+    let text = text.unwrap_or_default();
+    if text.is_empty() {
+        let reason = format!("must contain a non-empty value of type '{base_type}'");
+        return Err(invalid_attribute(name, &reason));
+    }
+
     let value = match base_type {
-        "Binary" => BASE64_STANDARD.decode(text).map_err(|_| invalid("is not valid Base64"))?,
+        "Binary" => BASE64_STANDARD
+            .decode(text)
+            .map_err(|_| invalid_attribute(name, "is not valid Base64"))?,
         "Number" if !is_number(&text) => {
-            return Err(invalid("must be a number of at most 38 digits"));
+            return Err(invalid_attribute(name, "must be a number of at most 38 digits"));
         }
-        _ if !text.chars().all(is_xml_char) => return Err(invalid("contains invalid characters")),
+        _ if !text.chars().all(is_xml_char) => {
+            return Err(invalid_attribute(name, "contains invalid characters"));
+        }
         _ => text.into(),
     };
     Ok(MessageAttribute { name: name.into(), data_type, value: value.into() })
+}
+
+fn invalid_attribute(name: &str, reason: &str) -> SqsError {
+    SqsError::invalid(format!("Message (user) attribute '{}' {reason}.", echo(name)))
 }
 
 /// A data type without its custom label.
@@ -135,10 +155,11 @@ fn is_binary(attribute: &MessageAttribute) -> bool {
 
 /// The size that counts against a queue's `MaximumMessageSize`.
 pub(super) fn message_bytes(body: &[u8], attributes: &[MessageAttribute]) -> usize {
-    let bytes = |attribute: &MessageAttribute| {
-        attribute.name.len() + attribute.data_type.len() + attribute.value.len()
-    };
-    body.len() + attributes.iter().map(bytes).sum::<usize>()
+    body.len() + attributes.iter().map(attribute_bytes).sum::<usize>()
+}
+
+fn attribute_bytes(attribute: &MessageAttribute) -> usize {
+    attribute.name.len() + attribute.data_type.len() + attribute.value.len()
 }
 
 pub(super) fn body_md5(body: &[u8]) -> String {
@@ -148,18 +169,23 @@ pub(super) fn body_md5(body: &[u8]) -> String {
 /// The checksum that SDKs verify, or `None` without attributes. The attributes must be sorted by
 /// name.
 pub(super) fn attributes_md5(attributes: &[MessageAttribute]) -> Option<String> {
+    if attributes.is_empty() {
+        return None;
+    }
+
     let mut md5 = Md5::new();
-    let add_with_length = |md5: &mut Md5, bytes: &[u8]| {
-        md5.update(u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes());
-        md5.update(bytes);
-    };
     for attribute in attributes {
         add_with_length(&mut md5, attribute.name.as_bytes());
         add_with_length(&mut md5, attribute.data_type.as_bytes());
         md5.update([if is_binary(attribute) { BINARY_TRANSPORT } else { STRING_TRANSPORT }]);
         add_with_length(&mut md5, &attribute.value);
     }
-    (!attributes.is_empty()).then(|| format!("{:x}", md5.finalize()))
+    Some(format!("{:x}", md5.finalize()))
+}
+
+fn add_with_length(md5: &mut Md5, bytes: &[u8]) {
+    md5.update(u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes());
+    md5.update(bytes);
 }
 
 /// The attributes that `MessageAttributeNames` selects, in the order of their names.
@@ -173,6 +199,7 @@ pub(super) fn select_attributes(
             None => ["All", "ALL", "*", attribute.name.as_str()].contains(pattern),
         })
     });
+
     // Attributes sent over other protocols may be unsorted, repeated, or not valid text.
     attributes.sort_by(|a, b| a.name.cmp(&b.name));
     attributes.dedup_by(|a, b| a.name == b.name);
@@ -205,14 +232,25 @@ fn value_text(attribute: &MessageAttribute) -> String {
 pub(super) fn attribute_values(
     attributes: Vec<MessageAttribute>,
 ) -> BTreeMap<String, AttributeValue> {
-    let entry = |attribute: MessageAttribute| {
-        let text = Some(value_text(&attribute));
-        let (binary_value, string_value) =
-            if is_binary(&attribute) { (text, None) } else { (None, text) };
-        let data_type = Some(attribute.data_type);
-        (attribute.name, AttributeValue { data_type, string_value, binary_value })
+    attributes.into_iter().map(result_entry).collect()
+}
+
+fn result_entry(attribute: MessageAttribute) -> (String, AttributeValue) {
+    let text = Some(value_text(&attribute));
+    let value = if is_binary(&attribute) {
+        AttributeValue {
+            data_type: Some(attribute.data_type),
+            string_value: None,
+            binary_value: text,
+        }
+    } else {
+        AttributeValue {
+            data_type: Some(attribute.data_type),
+            string_value: text,
+            binary_value: None,
+        }
     };
-    attributes.into_iter().map(entry).collect()
+    (attribute.name, value)
 }
 
 #[cfg(test)]

@@ -97,7 +97,7 @@ pub(crate) struct Sqs {
     federation: Option<Arc<Federation>>,
 }
 
-/// A request on its way to its response. The later fields are filled in as it is decoded.
+/// The state of one request until its response is built. The later fields are filled in as it is decoded.
 struct Exchange<'a> {
     connection: &'a HttpConnection,
     parts: &'a Parts,
@@ -136,7 +136,7 @@ impl Sqs {
         }
     }
 
-    /// For a test server.
+    /// Makes a test server inject failures and reorder messages.
     pub(crate) fn with_chaos(self, chaos: Option<Arc<Chaos>>) -> Self {
         Self { chaos, ..self }
     }
@@ -149,17 +149,15 @@ impl Sqs {
     /// Whether the head of a request shows that it is for this API.
     pub(super) fn recognizes(request: &Request) -> bool {
         let authorization = request.headers().get(AUTHORIZATION);
+        let query = request.uri().query().unwrap_or_default().as_bytes();
         request.headers().contains_key("x-amz-target")
             || authorization.is_some_and(|value| value.as_bytes().starts_with(ALGORITHM.as_bytes()))
-            || has_parameter(
-                request.uri().query().unwrap_or_default().as_bytes(),
-                "X-Amz-Algorithm",
-            )
+            || has_parameter(query, "X-Amz-Algorithm")
             || queue_in_path(request.uri().path()).is_some()
     }
 
-    /// Separates unsigned queries, which are `Ok`, from the requests of CMQ and all others. For the
-    /// path `/`, only the body shows the difference.
+    /// Returns the request as `Ok` if it is an unsigned query of this API, and as `Err` if it is for CMQ or
+    /// another protocol. For the path `/`, only the body shows the difference, so it is read here.
     pub(super) async fn recognize_unsigned(
         &self,
         connection: &HttpConnection,
@@ -170,28 +168,32 @@ impl Sqs {
         if parts.uri.path() != "/" || has_parameter(query, "SecretId") {
             return Err(Request::from_parts(parts, body));
         }
+
         let address = or_unspecified(connection.peer.client_address(&parts.headers));
-        match self.unsigned_buffers.read(address, body).await {
-            Ok(ChargedBody { bytes, permit }) => {
-                let has = |name| has_parameter(query, name) || has_parameter(&bytes, name);
-                let is_query = has("Action") && !has("SecretId");
-                let assumes_role = [query, &bytes].into_iter().any(web_identity::is_requested);
-                let mut request = Request::from_parts(parts, bytes.into());
-                if !is_query {
-                    return Err(request);
-                }
-                // The body stays charged while its request waits for the node's start.
-                request.extensions_mut().insert(Arc::new(permit));
-                if assumes_role {
-                    request.extensions_mut().insert(web_identity::AssumesRole);
-                }
-                Ok(request)
-            }
+        let ChargedBody { bytes, permit } = match self.unsigned_buffers.read(address, body).await {
+            Ok(body) => body,
             Err(error) => {
+                // The other protocol gets the same error when it reads the body.
                 let body = Body::from_stream(futures::stream::iter([Err::<Vec<u8>, _>(error)]));
-                Err(Request::from_parts(parts, body))
+                return Err(Request::from_parts(parts, body));
             }
+        };
+
+        let forms = [query, &bytes];
+        let is_query = forms.iter().any(|form| has_parameter(form, "Action"))
+            && !forms.iter().any(|form| has_parameter(form, "SecretId"));
+        let assumes_role = forms.into_iter().any(web_identity::is_requested);
+        let mut request = Request::from_parts(parts, bytes.into());
+        if !is_query {
+            return Err(request);
         }
+
+        // The body stays charged while its request waits for the node to start.
+        request.extensions_mut().insert(Arc::new(permit));
+        if assumes_role {
+            request.extensions_mut().insert(web_identity::AssumesRole);
+        }
+        Ok(request)
     }
 
     pub(super) async fn serve(&self, connection: &HttpConnection, request: Request) -> Response {
@@ -233,24 +235,26 @@ impl Sqs {
         self.respond(exchange, result)
     }
 
-    /// Chooses the dialect by the signature. Two actions need none.
+    /// Picks the dialect (SQS, SNS or STS) from the scope of the signature, and runs the request. The links of
+    /// SNS and `AssumeRoleWithWebIdentity` need no signature.
     async fn run(&self, exchange: &mut Exchange<'_>, body: Body) -> SqsResult<EncodedResponse> {
         let Exchange { parts, query, .. } = *exchange;
         let claimed = SigV4::parse(parts, query);
 
-        match &claimed {
-            _ if exchange.protocol == SqsProtocol::Json => {}
-            Ok(claimed) => exchange.protocol = exchange.protocol.for_service(claimed.service),
-            Err(error)
-                if error.kind == SqsErrorKind::MissingAuthentication && self.is_link(query) =>
-            {
-                return self.follow_link(exchange, body).boxed().await;
+        if exchange.protocol != SqsProtocol::Json {
+            match &claimed {
+                Ok(claimed) => exchange.protocol = exchange.protocol.for_service(claimed.service),
+                Err(error) => {
+                    if error.kind == SqsErrorKind::MissingAuthentication && self.is_link(query) {
+                        return self.follow_link(exchange, body).boxed().await;
+                    }
+                    if parts.extensions.get::<web_identity::AssumesRole>().is_some() {
+                        return self.assume_role(exchange, body).boxed().await;
+                    }
+                }
             }
-            Err(_) if parts.extensions.get::<web_identity::AssumesRole>().is_some() => {
-                return self.assume_role(exchange, body).boxed().await;
-            }
-            Err(_) => {}
         }
+
         self.run_signed(exchange, claimed, body).await
     }
 
@@ -313,8 +317,8 @@ impl Sqs {
             .await
     }
 
-    /// The fast path of load shedding, before the body is read and the signature is checked. Only JSON names its action
-    /// so early. If the call is shed, returns the name that its caller claims.
+    /// The fast path of load shedding, before the body is read and the signature is checked. Only the JSON
+    /// protocol has its action in a header. If the call is shed, returns the name that its caller claims.
     fn shed_early(&self, exchange: &Exchange<'_>, claimed: Option<&SigV4<'_>>) -> Option<String> {
         let class = CallClass::of_action(json_action(exchange.parts));
         if exchange.protocol != SqsProtocol::Json || class != CallClass::Other {
@@ -322,12 +326,15 @@ impl Sqs {
         }
 
         let session = claimed.and_then(|claimed| Session::claimed_by(claimed.token));
-        let name = match &session {
-            _ if self.keys.accepts_any_key() => DEV_CALLER,
-            Some(session) => &session.role,
-            None => claimed?.key_id,
+        let name: &str = if self.keys.accepts_any_key() {
+            DEV_CALLER
+        } else if let Some(session) = &session {
+            &session.role
+        } else {
+            claimed?.key_id
         };
-        self.service.load_shedder().sheds(name, class).then(|| name.to_owned())
+
+        if self.service.load_shedder().sheds(name, class) { Some(name.to_owned()) } else { None }
     }
 
     /// Reads the body, authenticates the caller, and charges the request to its key pair.
@@ -340,15 +347,11 @@ impl Sqs {
         self.wait_for_start().await;
         let Exchange { connection, parts, origin, .. } = *exchange;
         let key_id = claimed.as_ref().map_or("", SigV4::signer);
-        let log_failure = |error: &SqsError| {
-            if error.kind.is_sender_fault() {
-                self.keys.log_failure(origin, key_id, error.kind.query_code());
-            }
-        };
 
-        let signature = match self.check_claims(claimed, parts).inspect_err(log_failure) {
+        let signature = match self.check_claims(claimed, parts) {
             Ok(signature) => signature,
             Err(error) => {
+                self.log_failed_authentication(origin, key_id, &error);
                 self.buffers.discard(body).boxed().await;
                 return Err(error);
             }
@@ -361,25 +364,35 @@ impl Sqs {
 
         let hash = Sha256::digest(&bytes);
         let caller = match &signature {
-            Some(signature) => {
-                self.authenticate(exchange, signature, &hash).inspect_err(log_failure)?
-            }
+            Some(signature) => self
+                .authenticate(exchange, signature, &hash)
+                .inspect_err(|error| self.log_failed_authentication(origin, key_id, error))?,
             None => Caller::keyless(DEV_CALLER, origin),
         };
 
         connection.peer.protection.for_client(caller.name());
         exchange.budget = Some(self.budgets.responses(&caller));
-        let permit = self.budgets.requests(&caller).hold(bytes.len() + head_bytes(parts));
+        let permit = self.budgets.requests(&caller).try_reserve(bytes.len() + head_bytes(parts));
         let permit = permit
             .ok_or_else(|| SqsErrorKind::RequestThrottled.because(REQUEST_BUDGET_EXHAUSTED))?;
         Ok(SignedBody { caller, bytes, hash, permit })
     }
 
+    fn log_failed_authentication(&self, origin: Origin, key_id: &str, error: &SqsError) {
+        if error.kind.is_sender_fault() {
+            self.keys.log_failure(origin, key_id, error.kind.query_code());
+        }
+    }
+
+    /// Builds the HTTP response. Its body is charged to the caller until the client has read it.
     fn respond(&self, exchange: Exchange<'_>, result: SqsResult<EncodedResponse>) -> Response {
         let Exchange { protocol, request_id, origin, .. } = exchange;
         let mut encoded = result.unwrap_or_else(|error| protocol.encode_error(error, request_id));
-        let of_address = || self.budgets.responses_of_address(or_unspecified(origin.address));
-        let budget = exchange.budget.unwrap_or_else(of_address);
+
+        let budget = match exchange.budget {
+            Some(budget) => budget,
+            None => self.budgets.responses_of_address(or_unspecified(origin.address)),
+        };
         let body = match charge_response(encoded.body.into(), &budget) {
             Some(body) => Body::from(body),
             None => {
@@ -393,26 +406,32 @@ impl Sqs {
         let EncodedResponse { status, content_type, query_error, .. } = encoded;
         let mut response = Response::new(body);
         *response.status_mut() = status;
+
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         if !exchange.is_body_read {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        for (name, text) in [(REQUEST_ID, Some(request_id)), (QUERY_ERROR, query_error.as_deref())]
+        if let Ok(value) = HeaderValue::try_from(request_id) {
+            headers.insert(REQUEST_ID, value);
+        }
+        if let Some(text) = &query_error
+            && let Ok(value) = HeaderValue::try_from(text.as_str())
         {
-            if let Some(value) = text.and_then(|text| HeaderValue::try_from(text).ok()) {
-                headers.insert(name, value);
-            }
+            headers.insert(QUERY_ERROR, value);
         }
         response
     }
 
-    /// Waits until the node's shards are open, unless one takes long. A node accepts connections
+    /// Waits until the node's shards are open, but only during its first seconds. A node accepts connections
     /// before that, and failing at once would use up the three attempts that SDKs make by default.
     async fn wait_for_start(&self) {
         let node = self.service.node();
-        let is_open = || node.replicas().is_some() && node.replica().shard_count() > 0;
-        while node.replica().uptime() < CALL_TIMEOUT && !is_open() {
+        while node.replica().uptime() < CALL_TIMEOUT {
+            let is_open = node.replicas().is_some() && node.replica().shard_count() > 0;
+            if is_open {
+                return;
+            }
             sleep(START_POLL_INTERVAL).await;
         }
     }
@@ -427,6 +446,7 @@ impl Sqs {
         if self.keys.accepts_any_key() {
             return Ok(None);
         }
+
         let signature = claimed?;
         let owner = Session::claimed_by(signature.token).map(|session| session.key_id);
         if !signature.token.is_empty() && owner.as_deref() != Some(signature.key_id) {
@@ -435,6 +455,7 @@ impl Sqs {
                  AssumeRoleWithWebIdentity; a key pair has none.",
             ));
         }
+
         self.keys.check_id(signature.signer()).map_err(|error| match error {
             KeyError::SessionExpired => SqsErrorKind::ExpiredToken
                 .because("The security token included in the request is expired"),
@@ -449,35 +470,40 @@ impl Sqs {
     /// yet, and then returns 503, because SDKs retry after 503 but not after 403.
     fn unknown_key(&self) -> SqsError {
         let node = self.service.node();
-        let is_current = node.directory().is_some_and(|it| it.status().health.can_serve);
+        let is_current =
+            node.directory().is_some_and(|directory| directory.status().health.can_serve);
         if is_current && node.not_ready_reasons().is_empty() {
             return SqsError::unknown_key();
         }
         SqsErrorKind::ServiceUnavailable.because("The node is not ready. Try again.")
     }
 
-    /// Verifies the signature, and then its time. It covers the host name. A proxy that rewrites `Host`
-    /// puts the original value into `X-Forwarded-Host`, so both headers are tried.
+    /// Verifies the signature, and then its time.
+    ///
+    /// The signature covers the host name. A proxy that rewrites `Host` puts the original value into
+    /// `X-Forwarded-Host`, so both headers are tried.
     fn authenticate(
         &self,
-        &Exchange { parts, query, origin, .. }: &Exchange<'_>,
+        exchange: &Exchange<'_>,
         signature: &SigV4<'_>,
         body_hash: &BodyHash,
     ) -> SqsResult<Caller> {
+        let Exchange { parts, query, origin, .. } = *exchange;
         let hosts = [header(parts, "host"), forwarded(parts, "x-forwarded-host")];
         for host in hosts.into_iter().filter(|host| !host.is_empty()) {
-            let text = signature.string_to_sign((parts, query), host, body_hash);
-            match self.signers.authenticate(&self.keys, origin, signature, &text) {
-                Err(KeyError::WrongSecret) => {}
-                caller => {
-                    let caller = caller.map_err(ServiceError::from)?;
-                    let clock = self.service.node().replica().clock();
-                    let signed_s = signature.signed_s()?;
-                    clock.check_signature_time(signed_s, |now_s| check_time(signed_s, now_s))?;
-                    return Ok(caller);
-                }
-            }
+            let text = signature.string_to_sign(parts, query, host, body_hash);
+            let caller = match self.signers.authenticate(&self.keys, origin, signature, &text) {
+                Ok(caller) => caller,
+                Err(KeyError::WrongSecret) => continue,
+                Err(error) => return Err(ServiceError::from(error).into()),
+            };
+
+            let clock = self.service.node().replica().clock();
+            let signed_s = signature.signed_s()?;
+            clock.check_signature_time(signed_s, |now_s| check_time(signed_s, now_s))?;
+            return Ok(caller);
         }
+
         Err(SqsErrorKind::SignatureDoesNotMatch.because(
             "The request signature we calculated does not match the signature you provided. Check \
              your secret access key, and that no proxy changes the Host header.",
@@ -531,10 +557,13 @@ fn decode_action<'a>(
             "A ReceiveMessage request can have at most {MAX_HTTP_LONG_POLL_BYTES} bytes."
         )));
     }
-    // A send checks and drops its lists at once, and the commas in its bodies are no values.
+
+    // Sends are exempt: they validate and free their lists at once, and the estimate would count the commas in
+    // their message bodies as values.
     if !action.starts_with("SendMessage") && !permit.grow(params.overhead_bytes()) {
         return Err(SqsErrorKind::RequestThrottled.because(REQUEST_BUDGET_EXHAUSTED));
     }
+
     if !matches!(exchange.parts.method, Method::GET | Method::POST) {
         return Err(SqsErrorKind::UnsupportedOperation.because("Use GET or POST."));
     }

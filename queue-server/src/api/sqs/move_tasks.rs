@@ -42,6 +42,7 @@ impl SqsCall<'_> {
                 "Source queue must be configured as a Dead Letter Queue.",
             ));
         }
+
         let target = match params.destination_arn.non_empty() {
             Some(arn) => self.existing_queue("DestinationArn", arn, Permission::Send).await?,
             None => "",
@@ -49,12 +50,14 @@ impl SqsCall<'_> {
         if !target.is_empty() && is_fifo(target) != is_fifo(source) {
             return Err(SqsError::invalid("The source and destination must be of the same type."));
         }
+
         let reason = "Must be between 1 and 500, if provided.";
         let rate = params.max_number_of_messages_per_second.within(
             "MaxNumberOfMessagesPerSecond",
             1..=500,
             reason,
         )?;
+
         // The id derives from the idempotency key, so an SDK's retry gets the same task instead of
         // an error.
         let id = match self.idempotency_key().as_str() {
@@ -86,8 +89,10 @@ impl SqsCall<'_> {
         let source = self
             .existing_queue("SourceArn", params.source_arn.required("SourceArn")?, Permission::Read)
             .await?;
+
         let reason = "Must be between 1 and 10, if provided.";
         let limit = params.max_results.within("MaxResults", 1..=10, reason)?.unwrap_or(1);
+
         let tasks = self.read_tasks(source).await?;
         let tasks = tasks.iter().take(limit as usize).map(|task| self.task_json(source, task));
         Ok(MoveTasksResult { results: tasks.collect() })
@@ -99,6 +104,7 @@ impl SqsCall<'_> {
         else {
             return Err(SqsError::invalid("Value for parameter TaskHandle is invalid."));
         };
+
         let source = self.source_queue(arn).await?;
         let request = StopRedriveRequest { request: None, queue: source.into(), id: id.into() };
         // A task that is not running is no error yet. Its status below decides the response.
@@ -106,6 +112,7 @@ impl SqsCall<'_> {
             Err(error) if error != Refusal::RedriveMissing.into() => return Err(error.into()),
             _ => {}
         }
+
         match self.read_tasks(source).await?.iter().find(|task| task.id == id) {
             Some(task) if task.stopped => {
                 Ok(json!({"ApproximateNumberOfMessagesMoved": task.moved}))
@@ -127,15 +134,14 @@ impl SqsCall<'_> {
         arn: &'a str,
         permission: Permission,
     ) -> SqsResult<&'a str> {
-        let invalid = || SqsError::invalid_value(parameter, arn, "It is not the ARN of a queue.");
-        let queue = queue_in_arn(arn).ok_or_else(invalid)?;
-        self.authorize(permission, queue)?;
-        let missing = || {
-            SqsErrorKind::ResourceNotFound.because(format!(
-                "The resource that you specified for the {parameter} parameter doesn't exist."
-            ))
+        let Some(queue) = queue_in_arn(arn) else {
+            return Err(SqsError::invalid_value(parameter, arn, "It is not the ARN of a queue."));
         };
-        self.read_attributes(queue).await.map_err(|error| error.or_if_no_queue(missing))?;
+        self.authorize(permission, queue)?;
+
+        self.read_attributes(queue)
+            .await
+            .map_err(|error| error.or_if_no_queue(|| missing_resource(parameter)))?;
         Ok(queue)
     }
 
@@ -143,16 +149,14 @@ impl SqsCall<'_> {
     async fn read_tasks(&self, source: &str) -> SqsResult<Vec<GetRedriveReply>> {
         let mut newest = self.call(GetRedriveRequest { queue: source.to_owned() }).await?;
         let earlier = std::mem::take(&mut newest.earlier);
-        Ok([newest]
-            .into_iter()
-            .chain(earlier)
-            .filter(|task| !task.none && !task.dry_run && !task.delete)
-            .collect())
+        let tasks = [newest].into_iter().chain(earlier);
+        Ok(tasks.filter(|task| !task.none && !task.dry_run && !task.delete).collect())
     }
 
     /// Uses AWS's format, because tools parse and construct task handles.
     fn task_handle(&self, source: &str, id: &str) -> String {
-        let (id, arn) = (json!(id), json!(self.queue_arn(source)));
+        let id = json!(id);
+        let arn = json!(self.queue_arn(source));
         BASE64_STANDARD.encode(format!(r#"{{"taskId":{id},"sourceArn":{arn}}}"#))
     }
 
@@ -164,18 +168,24 @@ impl SqsCall<'_> {
             GetRedriveReply { left_visible: 1.., .. } => "FAILED",
             _ => "COMPLETED",
         };
+
         let failure = if task.failed {
             Some(SqsErrorKind::QueueDoesNotExist.query_code().to_owned())
         } else {
             task.left_behind().map(|left| format!("Messages were left behind: {left}."))
         };
 
+        let handle = if task.ended { None } else { Some(self.task_handle(source, &task.id)) };
+        let destination =
+            if task.target.is_empty() { None } else { Some(self.queue_arn(&task.target)) };
+        let rate = if task.rate > 0 { Some(task.rate) } else { None };
+
         let mut members = json!({
-            "TaskHandle": (!task.ended).then(|| self.task_handle(source, &task.id)),
+            "TaskHandle": handle,
             "Status": status,
             "SourceArn": self.queue_arn(source),
-            "DestinationArn": (!task.target.is_empty()).then(|| self.queue_arn(&task.target)),
-            "MaxNumberOfMessagesPerSecond": (task.rate > 0).then_some(task.rate),
+            "DestinationArn": destination,
+            "MaxNumberOfMessagesPerSecond": rate,
             "ApproximateNumberOfMessagesMoved": task.moved,
             "ApproximateNumberOfMessagesToMove": task.visible_at_start,
             "FailureReason": failure,
@@ -186,4 +196,10 @@ impl SqsCall<'_> {
         }
         members
     }
+}
+
+fn missing_resource(parameter: &str) -> SqsError {
+    SqsErrorKind::ResourceNotFound.because(format!(
+        "The resource that you specified for the {parameter} parameter doesn't exist."
+    ))
 }

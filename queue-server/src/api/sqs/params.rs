@@ -49,16 +49,19 @@ impl Text {
 #[serde(try_from = "Value")]
 pub(super) struct Scalar(pub(super) String);
 
+/// A value is `null`, a list or a map.
+#[derive(Debug, thiserror::Error)]
+#[error("expected a string or a number")]
+pub(super) struct NotScalar;
+
 impl TryFrom<Value> for Scalar {
-    type Error = &'static str;
+    type Error = NotScalar;
 
     fn try_from(value: Value) -> Result<Self, Self::Error> {
         match value {
             Value::String(text) => Ok(Self(text)),
             Value::Number(_) | Value::Bool(_) => Ok(Self(value.to_string())),
-            Value::Null | Value::Array(_) | Value::Object(_) => {
-                Err("expected a string or a number")
-            }
+            Value::Null | Value::Array(_) | Value::Object(_) => Err(NotScalar),
         }
     }
 }
@@ -132,7 +135,9 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for EntriesVisitor<T> {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Entries<T>, A::Error> {
         let mut entries = BTreeMap::new();
         while let Some((key, value)) = map.next_entry::<String, Option<T>>()? {
-            entries.extend(value.map(|value| (key, value)));
+            if let Some(value) = value {
+                entries.insert(key, value);
+            }
         }
         Ok(Entries(entries))
     }

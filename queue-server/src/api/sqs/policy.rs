@@ -58,16 +58,19 @@ pub(super) struct PermissionParams {
 impl PermissionParams {
     /// The statement that allows the actions of `service` on the resource `arn`.
     pub(super) fn statement(&self, service: &str, arn: &str) -> SqsResult<Value> {
-        let (accounts, actions) = (texts(&self.accounts), texts(&self.actions));
+        let accounts = texts(&self.accounts);
         if accounts.is_empty() {
             return Err(SqsError::invalid_value("PrincipalId", "[]", "Unable to verify."));
         }
+
         let principals = accounts.iter().map(|account| format!("arn:aws:iam::{account}:root"));
+        let actions = texts(&self.actions);
+        let actions = actions.iter().map(|action| format!("{service}:{action}"));
         Ok(json!({
             "Sid": self.label.required("Label")?,
             "Effect": "Allow",
             "Principal": {"AWS": one_or_list(principals.collect())},
-            "Action": one_or_list(actions.iter().map(|action| format!("{service}:{action}")).collect()),
+            "Action": one_or_list(actions.collect()),
             "Resource": arn,
         }))
     }
@@ -86,6 +89,7 @@ impl SqsCall<'_> {
             return Err(SqsError::invalid_value("Label", label, reason));
         }
         check_actions(&texts(&params.actions))?;
+
         let statement = params.statement("SQS", &self.queue_arn(queue))?;
         self.replace_statement(queue, label, Some(statement)).await
     }
@@ -112,6 +116,7 @@ impl SqsCall<'_> {
                 stored_attribute(&self.read_attributes(queue).await?, "Policy").to_owned();
             let new_policy =
                 edit_policy(&old_policy, &self.queue_arn(queue), label, statement.clone())?;
+
             let mut request = SetQueueAttributesRequest {
                 queue: queue.to_owned(),
                 expected_metadata: [(key.clone(), old_policy)].into(),
@@ -124,12 +129,14 @@ impl SqsCall<'_> {
                 }
                 None => request.remove_metadata.push(key.clone()),
             }
+
             match self.call(request).await {
                 Ok(_) => return Ok(()),
                 Err(error) if error == Refusal::MetadataChanged.into() => {}
                 Err(error) => return Err(error.into()),
             }
         }
+
         Err(SqsErrorKind::ServiceUnavailable.because("The policy keeps changing. Try again."))
     }
 }
@@ -147,8 +154,10 @@ fn edit_policy(
         policy.insert("Version".to_owned(), "2008-10-17".into());
         policy.insert("Id".to_owned(), format!("{arn}/SQSDefaultPolicy").into());
     }
+
     let mut statements = take_statements(&mut policy);
-    match (statements.iter().position(|statement| statement["Sid"] == label), statement) {
+    let position = statements.iter().position(|statement| statement["Sid"] == label);
+    match (position, statement) {
         (None, Some(statement)) => statements.push(statement),
         (Some(position), None) => drop(statements.remove(position)),
         (Some(_), Some(_)) => {
@@ -156,6 +165,7 @@ fn edit_policy(
         }
         (None, None) => return Err(SqsError::invalid_value("Label", label, "can't find label.")),
     }
+
     if statements.is_empty() {
         return Ok(None);
     }
@@ -181,6 +191,7 @@ fn check_actions(actions: &[&str]) -> SqsResult<()> {
             actions.len()
         )));
     }
+
     for action in actions {
         let reason = if OWNER_ACTIONS.contains(action) {
             "Only the queue owner is allowed to invoke this action."

@@ -58,11 +58,13 @@ pub(super) fn parse_bool(text: &str) -> Option<bool> {
 
 /// Policies are equal regardless of white space and the order of members.
 pub(super) fn differs(left: &AttributeTexts<'_>, right: &AttributeTexts<'_>, name: &str) -> bool {
-    let parsed = |settings: &AttributeTexts<'_>| {
-        let text = settings.get(name).map_or("", String::as_str);
-        serde_json::from_str::<Value>(text).unwrap_or_else(|_| text.into())
-    };
-    parsed(left) != parsed(right)
+    parsed_value(left, name) != parsed_value(right, name)
+}
+
+/// The value of an attribute as JSON, or as a string if it is not valid JSON.
+fn parsed_value(attributes: &AttributeTexts<'_>, name: &str) -> Value {
+    let text = attributes.get(name).map_or("", String::as_str);
+    serde_json::from_str(text).unwrap_or_else(|_| text.into())
 }
 
 /// A validated change of attributes.
@@ -86,6 +88,7 @@ impl SqsAttributeChange {
         let set = self.set.clone();
         base.metadata.retain(|key, _| !self.remove_metadata.contains(key));
         base.metadata.extend(set.metadata);
+
         QueueAttributes {
             lease_s: set.lease_s.or(base.lease_s),
             delay_s: set.delay_s.or(base.delay_s),
@@ -100,18 +103,22 @@ impl SqsAttributeChange {
 
     /// Validates one attribute and adds it to this change.
     fn add(&mut self, queue: &str, name: &str, value: &str) -> SqsResult<()> {
-        let invalid = || invalid_attribute(name, "");
-        let number = |range: RangeInclusive<u32>| {
-            value.parse::<u32>().ok().filter(|number| range.contains(number)).ok_or_else(invalid)
-        };
-        let boolean = || parse_bool(value).ok_or_else(invalid);
         match name {
-            "VisibilityTimeout" => self.set.lease_s = Some(number(0..=MAX_VISIBILITY_S)?),
-            "DelaySeconds" => self.set.delay_s = Some(number(0..=MAX_DELAY_S)?),
-            "ReceiveMessageWaitTimeSeconds" => self.set.poll_wait_s = Some(number(0..=MAX_WAIT_S)?),
-            "MessageRetentionPeriod" => self.set.retention_s = Some(number(60..=1_209_600)?),
+            "VisibilityTimeout" => {
+                self.set.lease_s = Some(number_attribute(name, value, 0..=MAX_VISIBILITY_S)?);
+            }
+            "DelaySeconds" => {
+                self.set.delay_s = Some(number_attribute(name, value, 0..=MAX_DELAY_S)?);
+            }
+            "ReceiveMessageWaitTimeSeconds" => {
+                self.set.poll_wait_s = Some(number_attribute(name, value, 0..=MAX_WAIT_S)?);
+            }
+            "MessageRetentionPeriod" => {
+                self.set.retention_s = Some(number_attribute(name, value, 60..=1_209_600)?);
+            }
             "MaximumMessageSize" => {
-                self.set.max_message_bytes = Some(number(1_024..=MAX_MESSAGE_BYTES)?);
+                self.set.max_message_bytes =
+                    Some(number_attribute(name, value, 1_024..=MAX_MESSAGE_BYTES)?);
             }
             "RedrivePolicy" => {
                 let (policy, target_arn) = parse_redrive_policy(value)?;
@@ -123,30 +130,40 @@ impl SqsAttributeChange {
                 self.store(name, value);
             }
             POLICY => {
-                decode_json::<Value>(value.as_bytes()).map_err(|_| invalid())?;
+                decode_json::<Value>(value.as_bytes()).map_err(|_| invalid_attribute(name, ""))?;
                 self.store(name, value);
             }
             KMS_KEY => self.store(name, value),
-            KMS_PERIOD => self.store(name, &number(60..=86_400)?.to_string()),
-            MANAGED_SSE => self.store(name, &boolean()?.to_string()),
+            KMS_PERIOD => {
+                self.store(name, &number_attribute(name, value, 60..=86_400)?.to_string());
+            }
+            MANAGED_SSE => self.store(name, &bool_attribute(name, value)?.to_string()),
             "DeduplicationScope" | THROUGHPUT_LIMIT if !is_fifo(queue) => {
                 return Err(SqsErrorKind::InvalidAttributeName.because(format!(
                     "You can specify the {name} only when FifoQueue is set to true."
                 )));
             }
-            _ if !is_fifo(queue) => return Err(unknown_attribute(name)),
-            "FifoQueue" if boolean()? => {}
+            _ if is_fifo(queue) => self.add_fifo_attribute(name, value)?,
+            _ => return Err(unknown_attribute(name)),
+        }
+        Ok(())
+    }
+
+    /// As [`Self::add`], for the attributes that only a FIFO queue has.
+    fn add_fifo_attribute(&mut self, name: &str, value: &str) -> SqsResult<()> {
+        match name {
+            "FifoQueue" if bool_attribute(name, value)? => {}
             "FifoQueue" => {
                 return Err(invalid_attribute(name, "Modifying queue type is not supported."));
             }
-            CONTENT_DEDUPLICATION => self.store(name, &boolean()?.to_string()),
+            CONTENT_DEDUPLICATION => self.store(name, &bool_attribute(name, value)?.to_string()),
             "DeduplicationScope" if ["queue", "messageGroup"].contains(&value) => {
                 self.set.dedup_per_group = Some(value == "messageGroup");
             }
             THROUGHPUT_LIMIT if ["perQueue", "perMessageGroupId"].contains(&value) => {
                 self.store(name, value);
             }
-            "DeduplicationScope" | THROUGHPUT_LIMIT => return Err(invalid()),
+            "DeduplicationScope" | THROUGHPUT_LIMIT => return Err(invalid_attribute(name, "")),
             _ => return Err(unknown_attribute(name)),
         }
         Ok(())
@@ -156,7 +173,8 @@ impl SqsAttributeChange {
     /// other.
     fn choose_encryption(&mut self) -> SqsResult<()> {
         let has_key = !stored_attribute(&self.set, KMS_KEY).is_empty();
-        match (has_key, stored_attribute(&self.set, MANAGED_SSE) == "true") {
+        let has_managed_sse = stored_attribute(&self.set, MANAGED_SSE) == "true";
+        match (has_key, has_managed_sse) {
             (true, true) => {
                 return Err(SqsErrorKind::InvalidAttributeName.because(
                     "You can use one type of server-side encryption (SSE) at one time. You can \
@@ -201,10 +219,12 @@ impl SqsCall<'_> {
         let names = texts(&params.attribute_names);
         let reply = self.call(GetQueueRequest { queue: queue.to_owned() }).await?;
         let mut attributes = self.settings(queue, &reply.attributes.unwrap_or_default());
+
         // Without a KMS key, the default reuse period is not reported.
         if attributes[KMS_KEY].is_empty() && attributes[KMS_PERIOD] == KMS_PERIOD_DEFAULT {
             attributes.insert(KMS_PERIOD, String::new());
         }
+
         let counters = reply.counters.unwrap_or_default();
         attributes.extend([
             ("QueueArn", self.queue_arn(queue)),
@@ -214,11 +234,13 @@ impl SqsCall<'_> {
             ("ApproximateNumberOfMessagesNotVisible", counters.leased.to_string()),
             ("ApproximateNumberOfMessagesDelayed", counters.delayed.to_string()),
         ]);
+
         if let Some(name) =
             names.iter().find(|name| **name != "All" && !attributes.contains_key(**name))
         {
             return Err(unknown_attribute(name));
         }
+
         let wants_all = names.contains(&"All");
         attributes.retain(|name, value| !value.is_empty() && (wants_all || names.contains(name)));
         Ok(AttributesResult { attributes })
@@ -233,12 +255,17 @@ impl SqsCall<'_> {
         if given.is_empty() {
             return Err(SqsError::missing("Attribute.Name"));
         }
+
         let current = self.read_attributes(queue).await?;
         let SqsAttributeChange { set, remove_metadata } =
             self.parse_change(queue, &given, &current).await?;
-        let (queue, attributes) = (queue.to_owned(), Some(set));
-        let request =
-            SetQueueAttributesRequest { queue, attributes, remove_metadata, ..Default::default() };
+
+        let request = SetQueueAttributesRequest {
+            queue: queue.to_owned(),
+            attributes: Some(set),
+            remove_metadata,
+            ..Default::default()
+        };
         self.call(request).await?;
         Ok(())
     }
@@ -246,40 +273,43 @@ impl SqsCall<'_> {
     /// The current values of all attributes that can be set on this queue. An attribute that has
     /// neither a value nor a default is an empty text.
     fn settings(&self, queue: &str, attributes: &QueueAttributes) -> AttributeTexts<'static> {
-        let stored_or = |name: &'static str, default: &str| {
-            let value = stored_attribute(attributes, name);
-            (name, if value.is_empty() { default.to_owned() } else { value.to_owned() })
-        };
-        let policy = attributes.dead_letter.as_ref();
-        let policy = policy.filter(|policy| policy.count() != DeadLetterCount::Age);
-        let policy = policy.filter(|policy| !policy.queue.is_empty()).map(|policy| {
-            let target =
-                self.queue_arn_as(Some(stored_attribute(attributes, TARGET_ARN)), &policy.queue);
-            json!({TARGET_ARN: target, "maxReceiveCount": policy.max_times}).to_string()
-        });
         let mut settings = BTreeMap::from([
             ("VisibilityTimeout", attributes.lease_s().to_string()),
             ("DelaySeconds", attributes.delay_s().to_string()),
             ("ReceiveMessageWaitTimeSeconds", attributes.poll_wait_s().to_string()),
             ("MessageRetentionPeriod", attributes.retention_s().to_string()),
             ("MaximumMessageSize", attributes.max_message_bytes().to_string()),
-            ("RedrivePolicy", policy.unwrap_or_default()),
-            stored_or(ALLOW_POLICY, ""),
-            stored_or(POLICY, ""),
-            stored_or(KMS_KEY, ""),
-            stored_or(KMS_PERIOD, KMS_PERIOD_DEFAULT),
-            stored_or(MANAGED_SSE, "true"),
+            ("RedrivePolicy", self.redrive_policy(attributes)),
+            stored_or(attributes, ALLOW_POLICY, ""),
+            stored_or(attributes, POLICY, ""),
+            stored_or(attributes, KMS_KEY, ""),
+            stored_or(attributes, KMS_PERIOD, KMS_PERIOD_DEFAULT),
+            stored_or(attributes, MANAGED_SSE, "true"),
         ]);
+
         if is_fifo(queue) {
             let scope = if attributes.dedup_per_group() { "messageGroup" } else { "queue" };
             settings.extend([
                 ("FifoQueue", "true".to_owned()),
                 ("DeduplicationScope", scope.to_owned()),
-                stored_or(CONTENT_DEDUPLICATION, "false"),
-                stored_or(THROUGHPUT_LIMIT, "perQueue"),
+                stored_or(attributes, CONTENT_DEDUPLICATION, "false"),
+                stored_or(attributes, THROUGHPUT_LIMIT, "perQueue"),
             ]);
         }
         settings
+    }
+
+    /// The attribute `RedrivePolicy`. It is empty without a dead-letter queue, and for a policy that goes by
+    /// age, which SQS cannot express.
+    fn redrive_policy(&self, attributes: &QueueAttributes) -> String {
+        let Some(policy) = &attributes.dead_letter else { return String::new() };
+        if policy.count() == DeadLetterCount::Age || policy.queue.is_empty() {
+            return String::new();
+        }
+
+        let target =
+            self.queue_arn_as(Some(stored_attribute(attributes, TARGET_ARN)), &policy.queue);
+        json!({TARGET_ARN: target, "maxReceiveCount": policy.max_times}).to_string()
     }
 
     /// For a CreateQueue of a queue that already exists: fails if an attribute in the request
@@ -297,6 +327,7 @@ impl SqsCall<'_> {
             attributes.metadata.remove(&metadata_key(TARGET_ARN));
             self.settings(queue, &attributes)
         });
+
         match given.keys().find(|name| differs(&current, &wanted, name)) {
             None => Ok(()),
             Some(name) => Err(SqsErrorKind::QueueNameExists.because(format!(
@@ -306,34 +337,24 @@ impl SqsCall<'_> {
         }
     }
 
-    /// Refuses a protection that would have no effect, unless it is among the `ignored` ones.
+    /// Refuses a security attribute that Tercet would not enforce, unless the operator has chosen to ignore it.
     /// `value` returns an attribute of a queue or a topic, or an empty text.
     pub(super) fn check_protections<'v>(&self, value: impl Fn(&str) -> &'v str) -> SqsResult<()> {
         let ignored = &self.service.node().ignored_protections;
-        for (name, protection, is_requested) in [
-            (KMS_KEY, Protection::KmsKey, !value(KMS_KEY).is_empty()),
-            (POLICY, Protection::DenyPolicy, Denials::of(value(POLICY)).has_others),
-        ] {
-            if is_requested && !ignored.contains(&protection) {
-                let (lack, setting) = match protection {
-                    Protection::KmsKey => {
-                        ("encrypts all messages, but not with keys of KMS", "kms-key")
-                    }
-                    Protection::DenyPolicy => (
-                        "enforces no Deny statement but the one for aws:SecureTransport false",
-                        "deny-policy",
-                    ),
-                };
-                let reason = format!(
-                    "Tercet {lack}. An operator can let it accept the attribute without effect, \
-                     with the setting --ignore {setting}."
-                );
-                return Err(invalid_attribute(name, &reason));
-            }
+
+        if !value(KMS_KEY).is_empty() && !ignored.contains(&Protection::KmsKey) {
+            let limitation = "encrypts all messages, but not with keys of KMS";
+            return Err(unenforced_protection(KMS_KEY, limitation, "kms-key"));
+        }
+
+        if Denials::of(value(POLICY)).has_others && !ignored.contains(&Protection::DenyPolicy) {
+            let limitation = "enforces no Deny statement but the one for aws:SecureTransport false";
+            return Err(unenforced_protection(POLICY, limitation, "deny-policy"));
         }
         Ok(())
     }
 
+    /// Validates the `given` attributes, each by itself and together with the `current` ones.
     pub(super) async fn parse_change(
         &self,
         queue: &str,
@@ -346,6 +367,7 @@ impl SqsCall<'_> {
         }
         change.choose_encryption()?;
         self.check_protections(|name| stored_attribute(&change.set, name))?;
+
         let changed_attributes = change.applied_to(current.clone());
         if stored_attribute(&changed_attributes, THROUGHPUT_LIMIT) == "perMessageGroupId"
             && !changed_attributes.dedup_per_group()
@@ -353,9 +375,10 @@ impl SqsCall<'_> {
             let reason = "perMessageGroupId requires the DeduplicationScope messageGroup.";
             return Err(invalid_attribute(THROUGHPUT_LIMIT, reason));
         }
+
         if let (Some(policy), Some(text)) = (&change.set.dead_letter, given.get("RedrivePolicy"))
             && !policy.queue.is_empty()
-            // Others can only repeat the creation of a queue that has this policy.
+// A caller without this permission can only repeat the creation of a queue that has this policy.
             && self.caller.may(Permission::Manage, queue)
         {
             self.check_dead_letter_target(queue, &policy.queue, text).await?;
@@ -369,21 +392,48 @@ impl SqsCall<'_> {
         target: &str,
         policy: &str,
     ) -> SqsResult<()> {
-        let invalid = |reason: &str| SqsError::invalid_value("RedrivePolicy", policy, reason);
         self.authorize_grant(Permission::Send, target)?;
-        let missing = || invalid("Dead letter target does not exist.");
-        let attributes =
-            self.read_attributes(target).await.map_err(|error| error.or_if_no_queue(missing))?;
+        let attributes = self.read_attributes(target).await.map_err(|error| {
+            error.or_if_no_queue(|| {
+                invalid_redrive_policy(policy, "Dead letter target does not exist.")
+            })
+        })?;
+
         if is_fifo(source) != is_fifo(target) {
-            return Err(invalid("Dead-letter queue must be same type of queue as the source."));
+            let reason = "Dead-letter queue must be same type of queue as the source.";
+            return Err(invalid_redrive_policy(policy, reason));
         }
-        match parse_allowed_sources(stored_attribute(&attributes, ALLOW_POLICY))? {
-            Some(allowed) if !allowed.iter().any(|name| name == source) => Err(invalid(
-                "The RedriveAllowPolicy of the dead letter target does not allow this queue.",
-            )),
-            _ => Ok(()),
+
+        if let Some(allowed) = parse_allowed_sources(stored_attribute(&attributes, ALLOW_POLICY))?
+            && !allowed.iter().any(|name| name == source)
+        {
+            let reason =
+                "The RedriveAllowPolicy of the dead letter target does not allow this queue.";
+            return Err(invalid_redrive_policy(policy, reason));
         }
+        Ok(())
     }
+}
+
+/// The name and the value of an attribute from the metadata, with `default` if it is not set.
+fn stored_or(
+    attributes: &QueueAttributes,
+    name: &'static str,
+    default: &str,
+) -> (&'static str, String) {
+    let value = stored_attribute(attributes, name);
+    (name, if value.is_empty() { default.to_owned() } else { value.to_owned() })
+}
+
+fn number_attribute(name: &str, value: &str, range: RangeInclusive<u32>) -> SqsResult<u32> {
+    match value.parse() {
+        Ok(number) if range.contains(&number) => Ok(number),
+        _ => Err(invalid_attribute(name, "")),
+    }
+}
+
+fn bool_attribute(name: &str, value: &str) -> SqsResult<bool> {
+    parse_bool(value).ok_or_else(|| invalid_attribute(name, ""))
 }
 
 /// Returns the policy and the ARN of its queue. An empty string yields a policy without a queue,
@@ -392,34 +442,46 @@ fn parse_redrive_policy(text: &str) -> SqsResult<(DeadLetterPolicy, String)> {
     if text.is_empty() {
         return Ok(Default::default());
     }
-    let invalid = |reason: &str| SqsError::invalid_value("RedrivePolicy", text, reason);
-    let policy: Entries<Value> = decode_json(text.as_bytes())
-        .map_err(|_| invalid("Redrive policy is not a valid JSON map."))?;
-    let member = |name: &str| {
-        let member = policy.0.get(name).and_then(|member| Scalar::try_from(member.clone()).ok());
-        member.map(|Scalar(text)| text).ok_or_else(|| {
-            invalid(&format!("Redrive policy does not contain mandatory attribute: {name}."))
-        })
-    };
-    let (target, count) = (member(TARGET_ARN)?, member("maxReceiveCount")?);
-    let max_times = count.parse::<u32>().ok().filter(|count| (1..=1_000).contains(count));
-    let max_times = max_times.ok_or_else(|| {
-        invalid(&format!(
+
+    let Entries(members): Entries<Value> = decode_json(text.as_bytes())
+        .map_err(|_| invalid_redrive_policy(text, "Redrive policy is not a valid JSON map."))?;
+    let target = redrive_policy_member(text, &members, TARGET_ARN)?;
+    let count = redrive_policy_member(text, &members, "maxReceiveCount")?;
+
+    let Ok(max_times @ 1..=1_000) = count.parse::<u32>() else {
+        let reason = format!(
             "Invalid value for maxReceiveCount: {}, valid values are from 1 to 1000 both \
              inclusive.",
             echo(&count)
-        ))
-    })?;
-    let queue =
-        queue_in_arn(&target).ok_or_else(|| invalid("Invalid value for deadLetterTargetArn."))?;
-    Ok((
-        DeadLetterPolicy {
-            queue: queue.into(),
-            count: DeadLetterCount::Received.into(),
-            max_times,
-        },
-        target,
-    ))
+        );
+        return Err(invalid_redrive_policy(text, &reason));
+    };
+    let Some(queue) = queue_in_arn(&target) else {
+        return Err(invalid_redrive_policy(text, "Invalid value for deadLetterTargetArn."));
+    };
+
+    let policy = DeadLetterPolicy {
+        queue: queue.into(),
+        count: DeadLetterCount::Received.into(),
+        max_times,
+    };
+    Ok((policy, target))
+}
+
+/// The mandatory member `name`. `policy` is the whole text, which the error quotes.
+fn redrive_policy_member(
+    policy: &str,
+    members: &BTreeMap<String, Value>,
+    name: &str,
+) -> SqsResult<String> {
+    if let Some(member) = members.get(name)
+        && let Ok(Scalar(text)) = Scalar::try_from(member.clone())
+    {
+        return Ok(text);
+    }
+
+    let reason = format!("Redrive policy does not contain mandatory attribute: {name}.");
+    Err(invalid_redrive_policy(policy, &reason))
 }
 
 /// The queues that a `RedriveAllowPolicy` admits as sources, or `None` if it admits all queues.
@@ -427,21 +489,39 @@ fn parse_allowed_sources(text: &str) -> SqsResult<Option<Vec<String>>> {
     if text.is_empty() {
         return Ok(None);
     }
-    let invalid = || {
-        let reason = "redrivePermission must be allowAll, denyAll or byQueue, and only byQueue has \
-                      sourceQueueArns, 1 to 10 of them.";
-        SqsError::invalid_value(ALLOW_POLICY, text, reason)
-    };
-    let policy: Value = decode_json(text.as_bytes()).map_err(|_| invalid())?;
+
+    let policy: Value = decode_json(text.as_bytes()).map_err(|_| invalid_allow_policy(text))?;
     let arns = policy["sourceQueueArns"].as_array().map_or(&[][..], Vec::as_slice);
     match (policy["redrivePermission"].as_str(), arns.len()) {
         (Some("allowAll"), 0) => Ok(None),
         (Some("denyAll"), 0) | (Some("byQueue"), 1..=MAX_ALLOWED_SOURCES) => {
-            let name = |arn: &Value| arn.as_str().and_then(queue_in_arn).map(str::to_owned);
-            arns.iter().map(name).collect::<Option<Vec<_>>>().map(Some).ok_or_else(invalid)
+            let mut names = Vec::with_capacity(arns.len());
+            for arn in arns {
+                let name = arn.as_str().and_then(queue_in_arn);
+                names.push(name.ok_or_else(|| invalid_allow_policy(text))?.to_owned());
+            }
+            Ok(Some(names))
         }
-        _ => Err(invalid()),
+        _ => Err(invalid_allow_policy(text)),
     }
+}
+
+fn invalid_redrive_policy(policy: &str, reason: &str) -> SqsError {
+    SqsError::invalid_value("RedrivePolicy", policy, reason)
+}
+
+fn invalid_allow_policy(policy: &str) -> SqsError {
+    let reason = "redrivePermission must be allowAll, denyAll or byQueue, and only byQueue has \
+                  sourceQueueArns, 1 to 10 of them.";
+    SqsError::invalid_value(ALLOW_POLICY, policy, reason)
+}
+
+fn unenforced_protection(name: &str, limitation: &str, setting: &str) -> SqsError {
+    let reason = format!(
+        "Tercet {limitation}. An operator can let it accept the attribute without effect, \
+         with the setting --ignore {setting}."
+    );
+    invalid_attribute(name, &reason)
 }
 
 fn unknown_attribute(name: &str) -> SqsError {

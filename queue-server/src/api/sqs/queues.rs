@@ -1,5 +1,7 @@
 //! The SQS actions that create, look up, list, purge and delete queues.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tercet_proto::queue::v1::*;
@@ -7,7 +9,7 @@ use tercet_queue_core::{is_fifo, is_queue_name};
 use tercet_queue_directory::Permission;
 
 use super::actions::SqsCall;
-use super::control_tags::is_control_tag;
+use super::control_tags::{self, is_control_tag};
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::ids::{page_start, page_token};
 use super::params::{Entries, Number, QueueOnly, Scalar, Text};
@@ -66,14 +68,17 @@ impl SqsCall<'_> {
                  length"
             }));
         }
-        // For a new queue the service needs more.
+
+        // This is enough to repeat the creation of an existing queue. For a new one the service checks more.
         self.authorize(Permission::Read, queue)?;
+
         let defaults = QueueAttributes::default();
         let change = self.parse_change(queue, &given, &defaults).await?;
         let mut attributes = change.applied_to(defaults);
         let tags = params.other_tags.texts().into_iter().chain(params.tags.texts());
-        let tags: std::collections::BTreeMap<_, _> = tags.collect();
+        let tags: BTreeMap<_, _> = tags.collect();
         add_queue_tags(&mut attributes, tags.clone(), queue)?;
+
         let request = CreateQueueRequest {
             queue: queue.into(),
             attributes: Some(attributes),
@@ -84,13 +89,14 @@ impl SqsCall<'_> {
                 let current = self.read_attributes(queue).await?;
                 let wanted = change.applied_to(current.clone());
                 self.check_same_attributes(queue, &given, &current, &wanted)?;
-                // AWS ignores the tags here. A limit that is ignored would not protect anything.
+
+                // AWS ignores the tags here. But a limit that is silently ignored would protect nothing.
                 for (key, value) in tags.into_iter().filter(|(key, _)| is_control_tag(key)) {
-                    super::control_tags::check_same(&current, key, &value)
-                        .map_err(|text| SqsErrorKind::QueueNameExists.because(text))?;
+                    control_tags::check_same(&current, key, &value)?;
                 }
             }
-            created => drop(created?),
+            Err(error) => return Err(error),
+            Ok(_) => {}
         }
         Ok(json!({"QueueUrl": self.queue_url(queue)}))
     }
@@ -100,6 +106,7 @@ impl SqsCall<'_> {
         if !is_queue_name(queue) {
             return Err(SqsError::no_queue());
         }
+
         self.authorize(Permission::Read, queue)?;
         self.read_attributes(queue).await?;
         Ok(json!({"QueueUrl": self.queue_url(queue)}))
@@ -109,8 +116,12 @@ impl SqsCall<'_> {
         let prefix = params.queue_name_prefix.get().unwrap_or_default();
         let mut page = Self::begin_page(&params)?;
         while let Some(cursor) = page.cursor.take() {
-            let (prefix, limit) = (prefix.to_owned(), MAX_PAGE_SIZE);
-            let request = ListQueuesRequest { prefix, after: cursor, limit, ..Default::default() };
+            let request = ListQueuesRequest {
+                prefix: prefix.to_owned(),
+                after: cursor,
+                limit: MAX_PAGE_SIZE,
+                ..Default::default()
+            };
             let reply = self.call(request).await?;
             self.extend_page(&mut page, reply.queues, reply.next);
         }
@@ -123,6 +134,7 @@ impl SqsCall<'_> {
         params: ListParams,
     ) -> SqsResult<ListResult> {
         self.read_attributes(queue).await?;
+
         let mut page = Self::begin_page(&params)?;
         while let Some(cursor) = page.cursor.take() {
             let request = ListDeadLetterSourcesRequest {
@@ -134,6 +146,7 @@ impl SqsCall<'_> {
             let reply = self.call(request).await?;
             self.extend_page(&mut page, reply.queues, reply.next);
         }
+
         let ListResult { queue_urls, next_token, .. } = self.end_page(page);
         Ok(ListResult { queue_urls: Vec::new(), source_urls: Some(queue_urls), next_token })
     }
@@ -152,13 +165,19 @@ impl SqsCall<'_> {
     fn extend_page(&self, page: &mut QueueUrlPage, queues: Vec<QueueName>, next: String) {
         let names = queues.into_iter().map(|name| name.queue);
         page.names.extend(names);
-        page.cursor = Some(next).filter(|next| !next.is_empty() && page.names.len() <= page.limit);
+
+        let is_complete = next.is_empty() || page.names.len() > page.limit;
+        page.cursor = if is_complete { None } else { Some(next) };
     }
 
     fn end_page(&self, mut page: QueueUrlPage) -> ListResult {
         let has_token = page.wants_token && page.names.len() > page.limit;
         page.names.truncate(page.limit);
-        let next_token = page.names.last().filter(|_| has_token).map(|last| page_token(last));
+
+        let next_token = match page.names.last() {
+            Some(last) if has_token => Some(page_token(last)),
+            _ => None,
+        };
         let queue_urls = page.names.iter().map(|name| self.queue_url(name)).collect();
         ListResult { queue_urls, source_urls: None, next_token }
     }

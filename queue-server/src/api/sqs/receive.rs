@@ -108,16 +108,26 @@ impl SqsCall<'_> {
         } else {
             None
         };
+
+        // A short poll counts as load while it runs. A long poll mostly waits, so it does not.
         let is_short_poll = wait_ms.or_else(|| self.default_wait_ms(queue)) == Some(0);
-        let _running =
-            is_short_poll.then(|| self.service.count_as_load(self.caller, NameKind::Queue, queue));
+        let _running = if is_short_poll {
+            Some(self.service.count_as_load(self.caller, NameKind::Queue, queue))
+        } else {
+            None
+        };
+
+        // Each attempt builds its own request, which saves the first one a clone.
         let request = || ReceiveRequest {
             request: None,
             queue: queue.to_owned(),
             max_messages,
             wait_ms,
             lease_ms,
-            idempotency_key: attempt_id.map_or_else(|| self.idempotency_key(), str::to_owned),
+            idempotency_key: match attempt_id {
+                Some(id) => id.to_owned(),
+                None => self.idempotency_key(),
+            },
             first_attempt: attempt_id.is_none() && self.is_first_attempt(),
             ..ReceiveRequest::default()
         };
@@ -129,9 +139,11 @@ impl SqsCall<'_> {
         let mut messages = match received {
             // At the limit of messages in flight, a FIFO queue returns none instead of an error.
             Err(error) if is_fifo(queue) && error.is_refusal(Refusal::TooManyLeased) => Vec::new(),
+            // A test server was reset during the poll.
             Err(_) if self.service.resets().count() != self.earlier_resets => Vec::new(),
             received => received?,
         };
+
         if messages.iter().any(|message| message.published.is_some()) {
             let reader = NotificationReader {
                 queue,
@@ -140,14 +152,15 @@ impl SqsCall<'_> {
             };
             service::wrap_in_notifications(self.service, reader, &mut messages).boxed().await?;
         }
+
         let system_attribute_names =
             [texts(&params.message_system_attribute_names), texts(&params.attribute_names)]
                 .concat();
         let attribute_names = texts(&params.message_attribute_names);
-        let convert = |message| {
+        let messages = messages.into_iter().map(|message| {
             self.received_message(queue, message, &system_attribute_names, &attribute_names)
-        };
-        Ok(ReceiveResult { messages: messages.into_iter().map(convert).collect() })
+        });
+        Ok(ReceiveResult { messages: messages.collect() })
     }
 
     /// The queue's wait time, if this node knows it.
@@ -155,7 +168,8 @@ impl SqsCall<'_> {
         service::local_default_wait_s(self.service, queue).map(|seconds| seconds * 1_000)
     }
 
-    /// Takes the time of the throttling off the wait. A long poll stays one, because limits refuse short ones.
+    /// Subtracts the time spent waiting for admission from the wait time. A long poll keeps at least 1 ms,
+    /// because a limit that makes a long poll wait refuses a short poll.
     fn wait_left_ms(&self, queue: &str, given_ms: Option<u32>) -> Option<u32> {
         if self.throttled_for.is_zero() {
             return given_ms;
@@ -184,16 +198,19 @@ impl SqsCall<'_> {
             match with_timeout(CALL_TIMEOUT + wait, self.service.call(self.caller, request)).await {
                 Ok(reply) => return Ok(reply.messages),
                 Err(error @ ServiceError::Refused { .. }) => return Err(error),
-                Err(error)
-                    if Instant::now() >= *deadline.get_or_insert(Instant::now() + CALL_TIMEOUT) =>
-                {
-                    return Err(error);
+                Err(error) => {
+                    // The time for retries begins with the first failure.
+                    let now = Instant::now();
+                    if now >= *deadline.get_or_insert(now + CALL_TIMEOUT) {
+                        return Err(error);
+                    }
                 }
-                Err(_) => {}
             }
+
             sleep(RETRY_PAUSE).await;
             request = new_request();
-            // Another full wait could exceed the client's timeout. A limit refuses a short poll.
+            // Another full wait could exceed the client's timeout. But a long poll must not become a short
+            // poll, which a limit would refuse.
             request.wait_ms = Some(request.wait_ms.unwrap_or(1).min(1));
             request.first_attempt = false;
         }
@@ -206,15 +223,13 @@ impl SqsCall<'_> {
         system_attribute_names: &[&str],
         attribute_names: &[&str],
     ) -> ReceivedMessage {
-        // Celery asks for "ALL".
-        let is_selected = |name: &str| {
-            system_attribute_names.iter().any(|selected| ["All", "ALL", name].contains(selected))
-        };
         let mut system_attributes = BTreeMap::new();
         if !system_attribute_names.is_empty() {
             let all = sqs::system_attributes(Source { queue, region: self.region }, &message);
-            system_attributes.extend(all.filter(|(name, _)| is_selected(name)));
+            system_attributes
+                .extend(all.filter(|(name, _)| is_selected(system_attribute_names, name)));
         }
+
         let body = BodyText::new(message.body);
         let attributes = select_attributes(message.attributes, attribute_names);
         ReceivedMessage {
@@ -229,6 +244,12 @@ impl SqsCall<'_> {
     }
 }
 
+/// Whether a list of system attribute names selects `name`. Celery spells the wildcard "ALL".
+fn is_selected(selection: &[&str], name: &str) -> bool {
+    selection.iter().any(|selected| ["All", "ALL", name].contains(selected))
+}
+
+/// Parses the parameter `VisibilityTimeout`, which is in seconds, into milliseconds.
 pub(super) fn parse_visibility_ms(seconds: &Number) -> SqsResult<Option<u64>> {
     let reason = "Must be >= 0 and <= 43200, if provided.";
     let seconds = seconds.within("VisibilityTimeout", 0..=MAX_VISIBILITY_S, reason)?;

@@ -16,7 +16,7 @@ use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
 
 /// The most values in one request. A full batch with all attributes has fewer than 500.
 const MAX_VALUES: usize = 4_096;
-/// The memory of a decoded value: its place in a vector that has just doubled, and an allocation.
+/// The memory of a decoded value: its slot in a vector that has just doubled, plus one allocation.
 const VALUE_OVERHEAD_BYTES: usize = 64;
 /// The maximum depth of the tree of a query. The value of a message attribute in a batch is at the
 /// fourth level.
@@ -27,20 +27,27 @@ pub(super) type FormPairs = Vec<(String, String)>;
 
 /// Decodes a query string or a form.
 pub(super) fn parse_form(form: &[u8]) -> SqsResult<FormPairs> {
-    let decode = |bytes: &[u8]| {
-        let with_spaces: Vec<u8> =
-            bytes.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
-        String::from_utf8(percent_decode(&with_spaces).collect())
-            .map_err(|_| SqsError::invalid("The parameters of the request are not UTF-8."))
-    };
     let mut pairs = Vec::new();
     for (name, value) in raw_pairs(form) {
         if pairs.len() == MAX_VALUES {
             return Err(too_many_values());
         }
-        pairs.push((decode(name)?, decode(value)?));
+        pairs.push((decode_component(name)?, decode_component(value)?));
     }
     Ok(pairs)
+}
+
+/// Decodes one name or value of a form.
+fn decode_component(bytes: &[u8]) -> SqsResult<String> {
+    let with_spaces: Vec<u8> =
+        bytes.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
+    String::from_utf8(percent_decode(&with_spaces).collect())
+        .map_err(|_| SqsError::invalid("The parameters of the request are not UTF-8."))
+}
+
+/// The value of the first parameter with this name.
+pub(super) fn parameter<'a>(form: &'a FormPairs, wanted: &str) -> Option<&'a str> {
+    form.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
 }
 
 /// Whether a query string or a form has a parameter.
@@ -69,18 +76,11 @@ pub(super) enum EncodedParams {
 impl EncodedParams {
     /// An upper bound for the memory of the decoded parameters, without their texts.
     pub(super) fn overhead_bytes(&self) -> usize {
-        fn count(value: &Value) -> usize {
-            1 + match value {
-                Value::Object(members) => members.values().map(count).sum(),
-                Value::Array(items) => items.iter().map(count).sum(),
-                _ => 0,
-            }
-        }
-        VALUE_OVERHEAD_BYTES
-            * match self {
-                Self::Json(body) => count_separators(body).min(MAX_VALUES),
-                Self::Query(tree) => tree.values().map(count).sum(),
-            }
+        let values = match self {
+            Self::Json(body) => count_separators(body).min(MAX_VALUES),
+            Self::Query(tree) => tree.values().map(count_nodes).sum(),
+        };
+        values * VALUE_OVERHEAD_BYTES
     }
 
     /// As at AWS, members that the type does not have are skipped.
@@ -94,6 +94,15 @@ impl EncodedParams {
     }
 }
 
+/// The number of values in a tree, including its root.
+fn count_nodes(value: &Value) -> usize {
+    1 + match value {
+        Value::Object(members) => members.values().map(count_nodes).sum(),
+        Value::Array(items) => items.iter().map(count_nodes).sum(),
+        _ => 0,
+    }
+}
+
 /// Decodes a JSON object. An empty text counts as an empty object.
 pub(super) fn decode_json<T: DeserializeOwned>(body: &[u8]) -> SqsResult<T> {
     let body = if body.is_empty() { b"{}" } else { body.trim_ascii_start() };
@@ -104,11 +113,14 @@ pub(super) fn decode_json<T: DeserializeOwned>(body: &[u8]) -> SqsResult<T> {
     if count_separators(body) > MAX_VALUES && count_json_values(body) > MAX_VALUES {
         return Err(too_many_values());
     }
+
     serde_json::from_slice(body).map_err(|error| {
-        // Only the second pass keeps track of the member at fault.
+        // Tracking the path to the faulty member is slow, so only this second pass does it.
         let mut body = serde_json::Deserializer::from_slice(body);
-        serde_path_to_error::deserialize::<_, T>(&mut body)
-            .map_or_else(malformed, |_| malformed(error))
+        match serde_path_to_error::deserialize::<_, T>(&mut body) {
+            Err(error_with_path) => malformed(error_with_path),
+            Ok(_) => malformed(error),
+        }
     })
 }
 
@@ -117,15 +129,23 @@ fn malformed(error: impl std::fmt::Display) -> SqsError {
     SqsErrorKind::Serialization.because(format!("The request is malformed: {}", echo(&error)))
 }
 
-/// An upper bound of [`count_json_values`], which is 20 times as fast.
+/// An upper bound for [`count_json_values`]. It also counts inside strings, and is 20 times as fast.
 fn count_separators(body: &[u8]) -> usize {
-    let is_separator = |byte: &u8| u8::from(matches!(byte, b',' | b'[' | b'{'));
-    // With a count of one byte the compiler makes vector instructions of this.
-    body.chunks(128).map(|chunk| usize::from(chunk.iter().map(is_separator).sum::<u8>())).sum()
+    let mut count = 0;
+    for chunk in body.chunks(128) {
+        // Summing into one byte lets the compiler vectorize this.
+        let in_chunk: u8 =
+            chunk.iter().map(|byte| u8::from(matches!(byte, b',' | b'[' | b'{'))).sum();
+        count += usize::from(in_chunk);
+    }
+    count
 }
 
 fn count_json_values(body: &[u8]) -> usize {
-    let (mut count, mut is_in_string, mut is_escaped) = (0, false, false);
+    let mut count = 0;
+    let mut is_in_string = false;
+    let mut is_escaped = false;
+
     for byte in body {
         match byte {
             _ if is_escaped => is_escaped = false,
@@ -191,6 +211,7 @@ fn build_object(values: FlatValues<'_>, depth: usize) -> SqsResult<Map<String, V
         let (member, rest) = split_name(name);
         members.entry(member).or_default().push((rest, value));
     }
+
     let mut tree = Map::new();
     for (member, values) in members {
         let (name, value) = match collection(member) {
@@ -234,20 +255,27 @@ fn build_list(values: FlatValues<'_>, depth: usize) -> SqsResult<Vec<Value>> {
 fn build_map(entries: Vec<Value>) -> SqsResult<Value> {
     let mut map = Map::new();
     for mut entry in entries {
-        let mut take =
-            |names: &[&str]| names.iter().find_map(|name| entry.as_object_mut()?.remove(*name));
-        let Some(Value::String(key)) = take(&["Name", "Key", "key"]) else {
+        let Some(Value::String(key)) = take_member(&mut entry, &["Name", "Key", "key"]) else {
             return Err(SqsError::missing("Name"));
         };
+
         if map.contains_key(&key) {
             let key = echo(&key);
             return Err(SqsError::invalid(format!(
                 "Invalid parameter: Duplicated keys are not allowed. The key '{key}' is given twice."
             )));
         }
-        map.insert(key, take(&["Value", "value"]).unwrap_or_else(|| "".into()));
+
+        let value = take_member(&mut entry, &["Value", "value"]).unwrap_or_else(|| "".into());
+        map.insert(key, value);
     }
     Ok(map.into())
+}
+
+/// Removes the first of these members that the object `entry` has, and returns its value.
+fn take_member(entry: &mut Value, names: &[&str]) -> Option<Value> {
+    let members = entry.as_object_mut()?;
+    names.iter().find_map(|name| members.remove(*name))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use super::errors::{SqsError, SqsErrorKind};
 
 const JSON: &str = "application/x-amz-json-1.0";
 const XML: &str = "text/xml";
-/// Room for the result of most calls.
+/// Large enough for the result of most calls.
 const INITIAL_JSON_BYTES: usize = 2_048;
 
 /// The format of a response.
@@ -39,8 +39,8 @@ pub(super) struct EncodedResponse {
     pub(super) body: Vec<u8>,
 }
 
-/// Grows with room to spare. A plain vector would fit a large message body exactly, and copy it again
-/// for the closing quote.
+/// A buffer that reserves spare capacity after a large write. A plain vector would fit a large message body
+/// exactly, and then copy it again to add the closing quote.
 struct JsonBuffer<'a>(&'a mut Vec<u8>);
 
 impl io::Write for JsonBuffer<'_> {
@@ -74,12 +74,15 @@ impl SqsProtocol {
         request_id: &str,
     ) -> EncodedResponse {
         const SERIALIZES: &str = "all keys of a result are strings";
+
         if self != Self::Json {
             let tree = serde_json::to_value(result).expect(SERIALIZES);
             return self.encode_query(action, tree, request_id);
         }
+
         let mut body = Vec::with_capacity(INITIAL_JSON_BYTES);
         serde_json::to_writer(JsonBuffer(&mut body), result).expect(SERIALIZES);
+        // `()` serializes as `null`, but clients expect an object.
         if body == b"null" {
             b"{}"[..].clone_into(&mut body);
         }
@@ -99,6 +102,7 @@ impl SqsProtocol {
                 (XML, xml + "</" + action + "Response>")
             }
         };
+
         EncodedResponse {
             status: StatusCode::OK,
             content_type,
@@ -114,6 +118,7 @@ impl SqsProtocol {
         if self != Self::Json && kind == SqsErrorKind::QueueDoesNotExist {
             message = "The specified queue does not exist for this wsdl version.".to_owned();
         }
+
         let (content_type, body) = match self {
             Self::Json => {
                 // No tree is built, because an overloaded node answers most calls with an error.
@@ -140,7 +145,9 @@ impl SqsProtocol {
                 (XML, xml)
             }
         };
-        let query_error = (self == Self::Json).then(|| format!("{code};{fault}"));
+
+        let query_error = if self == Self::Json { Some(format!("{code};{fault}")) } else { None };
+        // SNS throttles with the status 400, and SQS with 403.
         let is_throttled = self == Self::Sns && kind == SqsErrorKind::RequestThrottled;
         let status = if is_throttled { StatusCode::BAD_REQUEST } else { kind.status() };
         EncodedResponse { status, content_type, query_error, body: body.into() }
@@ -160,6 +167,7 @@ impl SqsProtocol {
             let _ = write!(xml, "<{name}/>");
             return;
         }
+
         let _ = write!(xml, "<{name}>");
         match value {
             Value::Object(members) => {
@@ -232,12 +240,18 @@ pub(super) const fn is_xml_char(character: char) -> bool {
 
 /// The first character that XML does not allow.
 pub(super) fn find_invalid_char(text: &str) -> Option<char> {
-    // Such a character is a control byte, or U+FFFE or U+FFFF, which begin with 0xEF. Without an
-    // early exit the compiler makes vector instructions of this.
-    let is_suspect =
-        |byte: u8| (byte < b' ' && !matches!(byte, b'\t' | b'\n' | b'\r')) | (byte == 0xef);
-    let has_suspect = text.bytes().fold(false, |found, byte| found | is_suspect(byte));
-    has_suspect.then(|| text.chars().find(|character| !is_xml_char(*character))).flatten()
+    // Fast path for valid text. Without an early exit, the compiler vectorizes this loop.
+    let has_suspect = text.bytes().fold(false, |found, byte| found | may_begin_invalid_char(byte));
+    if !has_suspect {
+        return None;
+    }
+
+    text.chars().find(|character| !is_xml_char(*character))
+}
+
+/// An invalid character is a control byte, or U+FFFE or U+FFFF, which begin with 0xEF.
+const fn may_begin_invalid_char(byte: u8) -> bool {
+    (byte < b' ' && !matches!(byte, b'\t' | b'\n' | b'\r')) | (byte == 0xef)
 }
 
 fn write_text(xml: &mut String, text: &str) {
@@ -266,11 +280,13 @@ fn query_json(action: &str, mut result: Value, request_id: &str) -> String {
             }
         }
         if let Some(Value::Object(attributes)) = members.remove("Attributes") {
-            let entry = |(name, value): (String, Value)| json!({"Name": name, "Value": value});
-            members.insert("Attributes".to_owned(), attributes.into_iter().map(entry).collect());
+            let entries =
+                attributes.into_iter().map(|(name, value)| json!({"Name": name, "Value": value}));
+            members.insert("Attributes".to_owned(), entries.collect());
         }
         response[format!("{action}Result")] = result;
     }
+
     json!({format!("{action}Response"): response}).to_string()
 }
 

@@ -114,10 +114,12 @@ impl SqsCall<'_> {
         let fifo_ids = FifoIds::of(std::slice::from_ref(&params));
         let ValidMessage { message, checksums } = self.parse_message(params, queue)?;
         self.check_fifo_ids(queue, fifo_ids).await?;
+
         let sent = self.send(queue, vec![message]).await;
         if sent.as_ref().is_err_and(is_too_large) {
             return Err(too_long(self.read_attributes(queue).await?.max_message_bytes()));
         }
+
         let stored = sent?.pop().ok_or_else(|| ServiceError::unknown("the send returned no id"))?;
         Ok(SentMessage { checksums, stored })
     }
@@ -130,15 +132,19 @@ impl SqsCall<'_> {
         let mut entries = params.entries.unwrap_or_default();
         let ids = EntryIds::take(&mut entries, self.action, |entry| &mut entry.id)?;
         let fifo_ids = FifoIds::of(&entries);
+
         let mut entries: Vec<_> =
             entries.into_iter().map(|entry| self.parse_message(entry, queue)).collect();
         let bytes = entries.iter().flatten().map(ValidMessage::bytes).sum();
         check_batch_bytes(bytes, MAX_MESSAGE_BYTES)?;
+        // For a batch, AWS reports a missing group id as an invalid value.
         self.check_fifo_ids(queue, fifo_ids).await.map_err(|error| match error.kind {
             SqsErrorKind::MissingParameter => SqsError::invalid(error.message),
             _ => error,
         })?;
+
         let mut sent = self.send_entries(queue, &entries).await;
+
         // One message that is too large fails the whole send. Only then is the queue's size limit
         // read, to mark such entries as failed and send the others again. The read also reports a
         // missing queue if no entry is valid.
@@ -154,9 +160,11 @@ impl SqsCall<'_> {
             }
             sent = self.send_entries(queue, &entries).await;
         }
-        let merge =
-            |valid: ValidMessage, stored| Ok(SentMessage { checksums: valid.checksums, stored });
-        Ok(ids.result(merge_results(entries, sent?, merge)))
+
+        let results = merge_results(entries, sent?, |valid: ValidMessage, stored| {
+            Ok(SentMessage { checksums: valid.checksums, stored })
+        });
+        Ok(ids.result(results))
     }
 
     /// Sends the valid entries.
@@ -168,6 +176,7 @@ impl SqsCall<'_> {
         if entries.iter().all(Result::is_err) {
             return Ok(Vec::new());
         }
+
         let messages = entries.iter().flatten().map(|valid| valid.message.clone()).collect();
         self.send(queue, messages).await
     }
@@ -191,9 +200,11 @@ impl SqsCall<'_> {
         if !is_fifo(queue) {
             return Ok(());
         }
+
         if !ids.has_groups {
             return Err(SqsError::missing("MessageGroupId"));
         }
+
         if ids.has_dedup_ids || has_content_deduplication(&self.read_attributes(queue).await?) {
             return Ok(());
         }
@@ -203,16 +214,20 @@ impl SqsCall<'_> {
         ))
     }
 
-    /// The header for the `given` trace of a message, or else for that of the request.
+    /// The message header that stores a trace: the `given` one of the message, or else that of the request.
     pub(super) fn trace_header(
         &self,
         given: Option<String>,
     ) -> SqsResult<Option<(String, String)>> {
         let trace = given.unwrap_or_else(|| header(self.parts, "x-amzn-trace-id").to_owned());
+        if trace.is_empty() {
+            return Ok(None);
+        }
+
         if trace.len() > tercet_queue_core::limits::MAX_HEADER_VALUE_BYTES {
             return Err(SqsError::invalid_value(TRACE_HEADER, trace, "It is too long."));
         }
-        Ok((!trace.is_empty()).then(|| (TRACE_HEADER.to_owned(), trace)))
+        Ok(Some((TRACE_HEADER.to_owned(), trace)))
     }
 
     fn parse_message(&self, params: SendParams, queue: &str) -> SqsResult<ValidMessage> {
@@ -225,6 +240,7 @@ impl SqsCall<'_> {
         let group =
             parse_token(&params.message_group_id, "MessageGroupId")?.unwrap_or_default().to_owned();
         let dedup_id = parse_token(&params.message_deduplication_id, "MessageDeduplicationId")?;
+
         let checksums = Checksums {
             body: body_md5(&body),
             attributes: attributes_md5(&attributes),
@@ -234,13 +250,16 @@ impl SqsCall<'_> {
         let mut message = NewMessage { body, attributes, ..NewMessage::default() };
         let trace = trace.map(|trace| String::from_utf8_lossy(&trace.value).into_owned());
         message.headers.extend(self.trace_header(trace)?);
+
         let wrong_type = "The request include parameter that is not valid for this queue type.";
         if is_fifo(queue) {
             if let Some(delay_s @ 1..) = delay_s {
                 return Err(SqsError::invalid_value("DelaySeconds", delay_s, wrong_type));
             }
-            let content_hash = || format!("{:x}", Sha256::digest(&message.body));
-            message.dedup_id = dedup_id.map_or_else(content_hash, str::to_owned);
+            message.dedup_id = match dedup_id {
+                Some(id) => id.to_owned(),
+                None => format!("{:x}", Sha256::digest(&message.body)),
+            };
             message.group = group;
         } else {
             if let Some(id) = dedup_id {
@@ -260,6 +279,7 @@ impl SqsCall<'_> {
         is_fifo: bool,
     ) -> SqsResult<()> {
         let controls = MessageControls::parse(attributes, is_fifo).map_err(ServiceError::from)?;
+
         let deliver_at = controls.deliver_at.0;
         if deliver_at > MAX_DELAY_MS
             && deliver_at - MAX_DELAY_MS > self.service.node().replica().clock().now_ms()
@@ -288,20 +308,18 @@ fn parse_body(body: String) -> SqsResult<Bytes> {
 /// Parses a message group id, a deduplication id or a receive attempt id, which have the same
 /// rules.
 pub(super) fn parse_token<'a>(token: &'a Text, name: &str) -> SqsResult<Option<&'a str>> {
-    let is_valid = |token: &str| {
-        (1..=128).contains(&token.len()) && token.bytes().all(|byte| byte.is_ascii_graphic())
-    };
-    match token.get() {
-        Some(token) if !is_valid(token) => Err(SqsError::invalid_value(
-            name,
-            token,
-            &format!(
-                "{name} can only include alphanumeric and punctuation characters. 1 to 128 in \
-                 length."
-            ),
-        )),
-        token => Ok(token),
+    let Some(token) = token.get() else { return Ok(None) };
+
+    let is_valid =
+        (1..=128).contains(&token.len()) && token.bytes().all(|byte| byte.is_ascii_graphic());
+    if !is_valid {
+        let reason = format!(
+            "{name} can only include alphanumeric and punctuation characters. 1 to 128 in \
+             length."
+        );
+        return Err(SqsError::invalid_value(name, token, &reason));
     }
+    Ok(Some(token))
 }
 
 fn is_too_large(error: &ServiceError) -> bool {

@@ -77,6 +77,7 @@ impl SqsCall<'_> {
         let mut entries = params.entries.unwrap_or_default();
         let ids = EntryIds::take(&mut entries, self.action, |entry| &mut entry.id)?;
         let entries: Vec<_> = entries.into_iter().map(|entry| parse(&entry, queue)).collect();
+
         let settlements: Vec<Settlement> = entries.iter().flatten().copied().collect();
         let results = if settlements.is_empty() {
             // No entry is valid, but a missing queue must still fail the whole call.
@@ -85,9 +86,11 @@ impl SqsCall<'_> {
         } else {
             self.settle(queue, settlements).await?
         };
-        let merge =
-            |settlement, result: ReceiptResult| to_entry_result(queue, &settlement, result.refusal);
-        Ok(ids.result(merge_results(entries, results, merge)))
+
+        let results = merge_results(entries, results, |settlement, result: ReceiptResult| {
+            to_entry_result(queue, &settlement, result.refusal)
+        });
+        Ok(ids.result(results))
     }
 }
 
@@ -106,8 +109,8 @@ fn parse_visibility_change(params: &SettleParams, queue: &str) -> SqsResult<Sett
     Ok(Settlement::set_lease(handle, lease_ms))
 }
 
-/// In a batch, AWS has another code for a message that is gone. Source: the recordings of the Go CDK,
-/// whose workers stop at any other.
+/// As [`to_sqs_result`], for an entry of a batch. There, AWS uses another code for a message that is gone, and
+/// the workers of the Go CDK stop at any code but that one. Source: the Go CDK's recordings of AWS.
 fn to_entry_result(queue: &str, settlement: &Settlement, refusal: u32) -> SqsResult<()> {
     let mut result = to_sqs_result(queue, settlement, refusal);
     if let Err(error) = &mut result
@@ -122,22 +125,21 @@ fn to_entry_result(queue: &str, settlement: &Settlement, refusal: u32) -> SqsRes
 /// stale receipt handles count as success.
 fn to_sqs_result(queue: &str, settlement: &Settlement, refusal: u32) -> SqsResult<()> {
     let is_visibility_change = !settlement.is_delete();
-    let invalid_handle = |reason: &str| {
-        let delivery_number = settlement.delivery_number;
-        let message_number = settlement.message_number.unwrap_or_default();
-        let handle = ReceiptHandle { delivery_number, message_number }.encode(queue);
-        Err(SqsError::invalid_value("ReceiptHandle", handle, reason))
-    };
     let expired = "The receipt handle has expired.";
+
     match refusal_of(refusal) {
         None if refusal == 0 => Ok(()),
-        Some(Refusal::LeaseExpired) if is_fifo(queue) => invalid_handle(expired),
-        Some(Refusal::ReceivedAgain) if is_fifo(queue) && !is_visibility_change => {
-            invalid_handle(expired)
+        Some(Refusal::LeaseExpired) if is_fifo(queue) => {
+            Err(invalid_handle(queue, settlement, expired))
         }
-        Some(Refusal::MessageMissing) if is_visibility_change => invalid_handle(
+        Some(Refusal::ReceivedAgain) if is_fifo(queue) && !is_visibility_change => {
+            Err(invalid_handle(queue, settlement, expired))
+        }
+        Some(Refusal::MessageMissing) if is_visibility_change => Err(invalid_handle(
+            queue,
+            settlement,
             "Message does not exist or is not available for visibility timeout change.",
-        ),
+        )),
         Some(Refusal::LeaseExpired | Refusal::ReceivedAgain | Refusal::MessageMissing) => Ok(()),
         Some(Refusal::LeaseTooLong) => Err(SqsError::invalid_value(
             "VisibilityTimeout",
@@ -147,4 +149,12 @@ fn to_sqs_result(queue: &str, settlement: &Settlement, refusal: u32) -> SqsResul
         Some(other) => Err(ServiceError::from(other).into()),
         None => Err(SqsErrorKind::InternalFailure.because(format!("Unknown refusal {refusal}."))),
     }
+}
+
+fn invalid_handle(queue: &str, settlement: &Settlement, reason: &str) -> SqsError {
+    let handle = ReceiptHandle {
+        delivery_number: settlement.delivery_number,
+        message_number: settlement.message_number.unwrap_or_default(),
+    };
+    SqsError::invalid_value("ReceiptHandle", handle.encode(queue), reason)
 }

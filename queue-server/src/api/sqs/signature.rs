@@ -13,23 +13,23 @@ use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
-use super::request::FormPairs;
+use super::request::{FormPairs, parameter};
 
 pub(super) const ALGORITHM: &str = "AWS4-HMAC-SHA256";
-/// A signature is valid for this long before and after its timestamp. As at AWS, this holds for
+/// A signature is valid for this long before and after its timestamp. As at AWS, this applies to
 /// presigned URLs too, regardless of `X-Amz-Expires`.
 const MAX_CLOCK_SKEW_S: u64 = 15 * 60;
 
 /// The characters that are percent-encoded in a canonical request: all but the unreserved ones.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 const ENCODED_IN_PATH: &AsciiSet = &ENCODED.remove(b'/');
-/// Room for the canonical request of an SDK.
+/// Large enough for the canonical request of an SDK.
 const TYPICAL_CANONICAL_BYTES: usize = 512;
 
 /// The SHA-256 of a request's body.
 pub(super) type BodyHash = Output<Sha256>;
 
-/// The key that a secret gives for one day, region and service.
+/// The key that is derived from a secret for one day, region and service.
 #[derive(Clone)]
 pub(super) struct SigningKey(Hmac<Sha256>);
 
@@ -84,33 +84,33 @@ impl<'a> SigV4<'a> {
     /// Extracts the signature from a request. Fails with `MissingAuthentication` if there is none,
     /// and with `IncompleteSignature` if it is malformed.
     pub(super) fn parse(parts: &'a Parts, query: &'a FormPairs) -> SqsResult<Self> {
-        let parameter = |wanted: &str| {
-            query.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
-        };
         let authorization = header(parts, "authorization");
         let is_presigned = authorization.is_empty();
         let (algorithm, fields) = if is_presigned {
-            let missing = || {
-                SqsErrorKind::MissingAuthentication
-                    .because("Request is missing Authentication Token")
+            let Some(algorithm) = parameter(query, "X-Amz-Algorithm") else {
+                return Err(SqsErrorKind::MissingAuthentication
+                    .because("Request is missing Authentication Token"));
             };
-            (parameter("X-Amz-Algorithm").ok_or_else(missing)?, "")
+            (algorithm, "")
         } else {
             authorization.split_once(' ').unwrap_or((authorization, ""))
         };
         if algorithm != ALGORITHM {
             return Err(incomplete(format!("The request must be signed with {ALGORITHM}.")));
         }
+
+        // The header has three fields of the form `name=value`. A presigned URL has them as parameters.
         let mut fields = fields.split(',').flat_map(str::split_ascii_whitespace);
         let fields: [_; 3] = std::array::from_fn(|_| fields.next()?.split_once('='));
         let field = |name: &str| {
             let value = if is_presigned {
-                parameter(&format!("X-Amz-{name}"))
+                parameter(query, &format!("X-Amz-{name}"))
             } else {
-                fields.iter().flatten().find(|field| field.0 == name).map(|field| field.1)
+                fields.iter().flatten().find(|(key, _)| *key == name).map(|(_, value)| *value)
             };
             value.ok_or_else(|| incomplete(format!("Authorization requires '{name}' parameter.")))
         };
+
         let credential = field("Credential")?;
         let (key_id, scope) = credential.split_once('/').unwrap_or_default();
         let mut scope_parts = scope.split('/');
@@ -119,10 +119,15 @@ impl<'a> SigV4<'a> {
         else {
             return Err(incomplete("Credential must be keyid/date/region/service/aws4_request."));
         };
+
         let timestamp = if is_presigned { field("Date")? } else { header(parts, "x-amz-date") };
-        let (signed_headers, signature) = (field("SignedHeaders")?, field("Signature")?);
-        let in_header = Some(header(parts, "x-amz-security-token")).filter(|it| !it.is_empty());
-        let token = in_header.or_else(|| parameter("X-Amz-Security-Token")).unwrap_or_default();
+        let signed_headers = field("SignedHeaders")?;
+        let signature = field("Signature")?;
+        let token = match header(parts, "x-amz-security-token") {
+            "" => parameter(query, "X-Amz-Security-Token").unwrap_or_default(),
+            token => token,
+        };
+
         Ok(Self {
             credential,
             key_id,
@@ -137,7 +142,7 @@ impl<'a> SigV4<'a> {
         })
     }
 
-    /// What the key ring knows the signer by: the token of a session, or the id of a key pair.
+    /// The id under which the key ring looks up the signer: the token of a session, or the id of a key pair.
     pub(super) const fn signer(&self) -> &'a str {
         if self.token.is_empty() { self.key_id } else { self.token }
     }
@@ -145,6 +150,7 @@ impl<'a> SigV4<'a> {
     /// Checks the signed headers and the scope, which needs neither the secret nor the body.
     pub(super) fn check_claims(&self, parts: &Parts) -> SqsResult<()> {
         self.signed_s()?;
+
         // If `x-amz-target` were not signed, an attacker could replace the action of a request.
         let required_headers = [
             ("host", true),
@@ -160,6 +166,7 @@ impl<'a> SigV4<'a> {
         if !self.signed_headers.split(';').is_sorted_by(|before, after| before < after) {
             return Err(incomplete("SignedHeaders must be sorted and name each header once."));
         }
+
         if header(parts, "x-amz-content-sha256") == "UNSIGNED-PAYLOAD" {
             return Err(mismatch("The body must be signed: UNSIGNED-PAYLOAD is not accepted."));
         }
@@ -182,22 +189,15 @@ impl<'a> SigV4<'a> {
     /// What the client has signed, if it addressed `host`.
     pub(super) fn string_to_sign(
         &self,
-        (parts, query): (&Parts, &FormPairs),
+        parts: &Parts,
+        query: &FormPairs,
         host: &str,
         body_hash: &BodyHash,
     ) -> String {
-        let encode = |text: &str| utf8_percent_encode(text, ENCODED).to_string();
-        let mut pairs: Vec<(String, String)> = query
-            .iter()
-            .filter(|(name, _)| name != "X-Amz-Signature")
-            .map(|(name, value)| (encode(name), encode(value)))
-            .collect();
-        pairs.sort_unstable();
-        let pairs: Vec<_> = pairs.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let mut text = String::with_capacity(TYPICAL_CANONICAL_BYTES);
         text.extend([parts.method.as_str(), "\n"]);
         text.extend(utf8_percent_encode(parts.uri.path(), ENCODED_IN_PATH));
-        text.extend(["\n", &pairs.join("&"), "\n"]);
+        text.extend(["\n", &canonical_query(query), "\n"]);
         for name in self.signed_headers.split(';') {
             text.extend([name, ":"]);
             match name {
@@ -208,7 +208,9 @@ impl<'a> SigV4<'a> {
         }
         text.extend(["\n", self.signed_headers, "\n"]);
         let _ = write!(text, "{body_hash:x}");
+
         let request_hash = Sha256::digest(&text);
+        // The string to sign reuses the buffer of the canonical request.
         text.clear();
         text.extend([ALGORITHM, "\n", self.timestamp, "\n", self.scope, "\n"]);
         let _ = write!(text, "{request_hash:x}");
@@ -238,6 +240,7 @@ pub(super) fn check_time(signed_s: u64, now_s: u64) -> SqsResult<()> {
             "Signature expired: {timestamp} is now earlier than {limit} ({now} - 15 min.)"
         )));
     }
+
     if signed_s > now_s + MAX_CLOCK_SKEW_S {
         let [timestamp, limit, now] =
             [signed_s, now_s + MAX_CLOCK_SKEW_S, now_s].map(format_timestamp);
@@ -254,13 +257,36 @@ pub(super) fn signature_of(string_to_sign: &str, key: &SigningKey) -> String {
     format!("{:x}", key.sign(string_to_sign))
 }
 
+/// The parameters of the query without the signature, encoded and sorted.
+fn canonical_query(query: &FormPairs) -> String {
+    let mut pairs: Vec<(String, String)> = query
+        .iter()
+        .filter(|(name, _)| name != "X-Amz-Signature")
+        .map(|(name, value)| (percent_encode(name), percent_encode(value)))
+        .collect();
+    pairs.sort_unstable();
+
+    let pairs: Vec<_> = pairs.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    pairs.join("&")
+}
+
+fn percent_encode(text: &str) -> String {
+    utf8_percent_encode(text, ENCODED).to_string()
+}
+
 /// Writes the values of a header with commas between them, and with single spaces.
 fn write_header_values(text: &mut String, parts: &Parts, name: &str) {
     for (index, value) in parts.headers.get_all(name).iter().enumerate() {
-        text.extend((index > 0).then_some(','));
+        if index > 0 {
+            text.push(',');
+        }
+
         let value = String::from_utf8_lossy(value.as_bytes());
         for (index, word) in value.split_ascii_whitespace().enumerate() {
-            text.extend([if index > 0 { " " } else { "" }, word]);
+            if index > 0 {
+                text.push(' ');
+            }
+            text.push_str(word);
         }
     }
 }
@@ -270,7 +296,10 @@ fn parse_timestamp(text: &str) -> Option<u64> {
     // RFC 3339 has the same characters, with separators between them.
     let mut extended = *b"yyyy-mm-ddThh:mm:ssZ";
     let places = extended.iter_mut().filter(|byte| !b"-:".contains(byte));
-    places.zip(text.as_bytes().first_chunk::<16>()?).for_each(|(place, byte)| *place = *byte);
+    for (place, byte) in places.zip(text.as_bytes().first_chunk::<16>()?) {
+        *place = *byte;
+    }
+
     let time = humantime::parse_rfc3339(str::from_utf8(&extended).ok()?).ok()?;
     Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs())
 }
@@ -330,7 +359,7 @@ mod tests {
             let signature = SigV4::parse(&parts, &query).expect("the signature is well-formed");
             assert_eq!(signature.check_claims(&parts), Ok(()));
             let text =
-                signature.string_to_sign((&parts, &query), "127.0.0.1:8080", &Sha256::digest(body));
+                signature.string_to_sign(&parts, &query, "127.0.0.1:8080", &Sha256::digest(body));
             assert!(text.ends_with(expected), "{text}");
             assert!(signature.is_signed_with(&text, &signature.signing_key("local")));
             assert!(!signature.is_signed_with(&text, &signature.signing_key("other")));

@@ -44,11 +44,15 @@ impl SqsCall<'_> {
         if tags.is_empty() {
             return Err(SqsError::missing("Tags"));
         }
-        // A trial on a copy of the attributes checks the limit on the number of tags.
+
+        // A dry run on a copy of the attributes checks the limit on the number of tags.
         add_queue_tags(&mut self.read_attributes(queue).await?, tags.clone(), queue)?;
+
         // Only the given tags are written, so concurrent calls do not undo each other.
         let mut attributes = QueueAttributes::default();
         add_queue_tags(&mut attributes, tags.clone(), queue)?;
+
+        // A tag that is now in its usual form loses the spelling that was stored for it.
         let spellings = tags.into_keys().filter(|key| is_control_tag(key)).map(spelling_key);
         let remove_metadata =
             spellings.filter(|key| !attributes.metadata.contains_key(key)).collect();
@@ -60,14 +64,17 @@ impl SqsCall<'_> {
         if keys.is_empty() {
             return Err(SqsError::missing("TagKeys"));
         }
-        let (mut attributes, mut remove_metadata) = (QueueAttributes::default(), Vec::new());
+
+        let mut attributes = QueueAttributes::default();
+        let mut remove_metadata = Vec::new();
         for key in keys {
             remove_metadata.push(tag_key(key)?);
             if is_control_tag(key) {
-                control_tags::reset(&mut attributes, key).map_err(SqsError::invalid)?;
+                control_tags::reset(&mut attributes, key)?;
                 remove_metadata.push(spelling_key(key));
             }
         }
+
         self.change_tags(queue, attributes, remove_metadata).await
     }
 
@@ -77,14 +84,13 @@ impl SqsCall<'_> {
         attributes: QueueAttributes,
         remove_metadata: Vec<String>,
     ) -> SqsResult<()> {
-        let (queue, attributes) = (queue.to_owned(), Some(attributes));
-        self.call(SetQueueAttributesRequest {
-            queue,
-            attributes,
+        let request = SetQueueAttributesRequest {
+            queue: queue.to_owned(),
+            attributes: Some(attributes),
             remove_metadata,
             ..Default::default()
-        })
-        .await?;
+        };
+        self.call(request).await?;
         Ok(())
     }
 }
@@ -97,7 +103,7 @@ pub(super) fn add_queue_tags(
 ) -> SqsResult<()> {
     for (key, value) in tags.extract_if(.., |key, _| is_control_tag(key)) {
         check_tag(key, &value)?;
-        control_tags::set(attributes, key, value).map_err(SqsError::invalid)?;
+        control_tags::set(attributes, key, value)?;
     }
     add_tags(&mut attributes.metadata, tags, queue)
 }
@@ -111,10 +117,10 @@ fn check_tag(key: &str, value: &str) -> SqsResult<String> {
 }
 
 pub(super) fn tags_in(metadata: BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let tag = |(key, value): (String, String)| {
-        Some((key.strip_prefix(METADATA_PREFIX)?.to_owned(), value))
-    };
-    metadata.into_iter().filter_map(tag).collect()
+    metadata
+        .into_iter()
+        .filter_map(|(key, value)| Some((key.strip_prefix(METADATA_PREFIX)?.to_owned(), value)))
+        .collect()
 }
 
 /// Validates tags and adds them to the metadata of the queue or topic `queue`.
@@ -130,6 +136,7 @@ pub(super) fn add_tags(
         }
         metadata.insert(stored_key, value);
     }
+
     if metadata.keys().filter(|key| key.starts_with(METADATA_PREFIX)).count() > MAX_TAGS {
         return Err(
             SqsErrorKind::TooManyTags.because(format!("Too many tags added for queue {queue}."))

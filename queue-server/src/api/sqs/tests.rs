@@ -131,7 +131,7 @@ fn signed(request: Request<String>, (id, secret): (&str, &str)) -> Request<Strin
     parts.headers.insert("authorization", unsigned.parse().expect("a header"));
     let query = Vec::new();
     let claims = SigV4::parse(&parts, &query).expect("the signature is well-formed");
-    let text = claims.string_to_sign((&parts, &query), HOST, &Sha256::digest(&body));
+    let text = claims.string_to_sign(&parts, &query, HOST, &Sha256::digest(&body));
     let authorization = unsigned + &signature_of(&text, &claims.signing_key(secret));
     parts.headers.insert("authorization", authorization.parse().expect("a header"));
     Request::from_parts(parts, body)
@@ -403,7 +403,7 @@ async fn a_body_that_is_passed_to_cmq_holds_no_memory_of_sqs() {
     let request = post("/", &[], &form).map(Body::from);
     let passed = sqs.recognize_unsigned(&HttpConnection::default(), request).await;
     let body = passed.expect_err("it is a request of CMQ").into_body();
-    assert_eq!(sqs.unsigned_buffers.held_bytes() + sqs.buffers.held_bytes(), 0);
+    assert_eq!(sqs.unsigned_buffers.used_bytes() + sqs.buffers.used_bytes(), 0);
     assert_eq!(axum::body::to_bytes(body, usize::MAX).await.expect("a body"), form);
 }
 

@@ -1,7 +1,8 @@
 //! What SQS does with a call that the service does not admit at once.
 //!
-//! Many workers stop for good at a refused receive or delete, and only workers can end a backlog. So their
-//! calls wait for a turn. A waiting call stays charged to its key pair's budget, which bounds their number.
+//! Many workers exit when a receive or a delete is refused, and only workers can drain a backlog. So their
+//! calls wait for admission instead. A waiting call stays charged to its key pair's budget, which limits the
+//! number of such calls.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ const MAX_SETTLE_WAIT: Duration = Duration::from_secs(15);
 const SHORT_POLL_WAIT: Duration = Duration::from_secs(1);
 
 impl SqsCall<'_> {
-    /// Returns the request when the call may run, and `None` for a receive that has to end empty.
+    /// Returns the request once the call is admitted, or `None` for a receive that must return no messages.
     /// Errors: `RequestThrottled`, and those of an invalid receive.
     pub(super) async fn throttle(
         &mut self,
@@ -36,7 +37,7 @@ impl SqsCall<'_> {
                 Ok(()) => Ok(Some((params, permit))),
                 Err(Throttled::OverRateLimit(error)) => Err(error.into()),
                 Err(Throttled::Overloaded) => {
-                    // Sends that wait for their refusal must leave the key pair's budget to its deletes.
+                    // The refusal is delayed. Free the key pair's budget first, because its deletes need it.
                     drop((params, permit));
                     Err(paced_refusal(self.service, self.caller.name()).await)
                 }
@@ -48,11 +49,12 @@ impl SqsCall<'_> {
         }
 
         let began = Instant::now();
-        let has_turn = self.wait_as_consumer(class, &params).boxed().await?;
+        let is_admitted = self.wait_as_consumer(class, &params).boxed().await?;
         self.throttled_for = began.elapsed();
-        Ok(has_turn.then_some((params, permit)))
+        if is_admitted { Ok(Some((params, permit))) } else { Ok(None) }
     }
 
+    /// Waits for the admission of a receive, a delete or a change of visibility. Returns whether it came in time.
     async fn wait_as_consumer(&self, class: CallClass, params: &EncodedParams) -> SqsResult<bool> {
         let max_wait =
             if class == CallClass::Receive { self.poll_time(params) } else { Ok(MAX_SETTLE_WAIT) };
@@ -62,19 +64,19 @@ impl SqsCall<'_> {
         }
         let deadline = Instant::now() + max_wait?;
 
-        let has_turn = tokio::select! {
+        let is_admitted = tokio::select! {
             biased;
-            has_turn = self.service.wait_for_admission(self.caller, class, deadline) => has_turn,
-            // A node that stops still deletes what its workers have done.
+            is_admitted = self.service.wait_for_admission(self.caller, class, deadline) => is_admitted,
+            // A node that is shutting down still deletes the messages that its workers have processed.
             () = self.service.node().shutdown().closing() => class == CallClass::Settle,
         };
 
-        if !has_turn && class == CallClass::Settle {
+        if !is_admitted && class == CallClass::Settle {
             let text =
                 "the key pair is over its rate limit, or the server is overloaded; retry later";
             return Err(SqsErrorKind::RequestThrottled.because(text));
         }
-        Ok(has_turn)
+        Ok(is_admitted)
     }
 
     fn poll_time(&self, params: &EncodedParams) -> SqsResult<Duration> {
@@ -87,8 +89,8 @@ impl SqsCall<'_> {
     }
 }
 
-/// The error for a call that was shed, once it is its turn among the refusals of `caller`.
+/// The error for a call that was shed. It is delayed, so that `caller` cannot retry in a tight loop.
 pub(super) async fn paced_refusal(service: &QueueService, caller: &str) -> SqsError {
-    service.load_shedder().hold_refusal(caller).boxed().await;
+    service.load_shedder().delay_refusal(caller).boxed().await;
     SqsErrorKind::RequestThrottled.because(OVERLOADED)
 }

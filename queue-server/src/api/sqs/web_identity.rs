@@ -9,7 +9,7 @@ use tercet_net::ChargedBody;
 use tercet_queue_directory::ROLE_PREFIX;
 
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
-use super::request::{FormPairs, parse_form};
+use super::request::{FormPairs, parameter, parse_form};
 use super::response::{EncodedResponse, SqsProtocol};
 use super::{Exchange, Sqs, body_error, or_unspecified};
 use crate::oidc::{Identity, OidcError};
@@ -17,7 +17,7 @@ use crate::service::{DEV_CALLER, Session, SessionCredentials};
 use crate::sns::ACCOUNT;
 
 const ACTION: &str = "AssumeRoleWithWebIdentity";
-/// Room for the longest token.
+/// Large enough for the longest token.
 const MAX_REQUEST_BYTES: usize = 64 * 1024;
 /// The shortest session that a client can ask for. Source: STS.
 const MIN_DURATION_S: u32 = 900;
@@ -44,33 +44,42 @@ struct AssumeRoleParams<'a> {
 
 impl<'a> AssumeRoleParams<'a> {
     fn parse(form: &'a FormPairs) -> SqsResult<Self> {
-        let get =
-            |wanted| form.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
-        let invalid = |text: &str| SqsErrorKind::Validation.because(text);
-        if form.iter().any(|(name, value)| {
+        let has_unsupported = form.iter().any(|(name, value)| {
             (name.starts_with("Policy") || name == "ProviderId") && !value.is_empty()
-        }) {
-            return Err(invalid(
+        });
+        if has_unsupported {
+            return Err(SqsErrorKind::Validation.because(
                 "Tercet has no session policies and no ProviderId. Use a role with fewer grants.",
             ));
         }
-        // As in IAM, a path before the name is no part of it.
-        let path = get("RoleArn").and_then(|arn| arn.split_once(":role/")).map(|(_, path)| path);
-        let name = path.and_then(|path| path.rsplit('/').next());
-        let name =
-            name.ok_or_else(|| invalid("RoleArn must be arn:aws:iam::000000000000:role/NAME."))?;
-        let seconds = |text: &str| text.parse().ok().filter(|seconds| *seconds >= MIN_DURATION_S);
-        let duration_s = get("DurationSeconds").map(|text| {
-            seconds(text).ok_or_else(|| invalid("DurationSeconds must be at least 900."))
-        });
+
+        let Some(name) = parameter(form, "RoleArn").and_then(role_name) else {
+            return Err(SqsErrorKind::Validation
+                .because("RoleArn must be arn:aws:iam::000000000000:role/NAME."));
+        };
+        let token = parameter(form, "WebIdentityToken")
+            .ok_or_else(|| SqsError::missing("WebIdentityToken"))?;
+        let duration_s = parameter(form, "DurationSeconds").map(parse_duration_s).transpose()?;
+
         Ok(Self {
             role: format!("{ROLE_PREFIX}{name}"),
-            session_name: get("RoleSessionName").unwrap_or_default(),
-            token: get("WebIdentityToken")
-                .ok_or_else(|| SqsError::missing("WebIdentityToken"))?
-                .trim(),
-            duration_s: duration_s.transpose()?,
+            session_name: parameter(form, "RoleSessionName").unwrap_or_default(),
+            token: token.trim(),
+            duration_s,
         })
+    }
+}
+
+/// The name in the ARN of a role. As in IAM, a path before the name is not part of it.
+fn role_name(arn: &str) -> Option<&str> {
+    let (_, path) = arn.split_once(":role/")?;
+    path.rsplit('/').next()
+}
+
+fn parse_duration_s(text: &str) -> SqsResult<u32> {
+    match text.parse() {
+        Ok(seconds) if seconds >= MIN_DURATION_S => Ok(seconds),
+        _ => Err(SqsErrorKind::Validation.because("DurationSeconds must be at least 900.")),
     }
 }
 
@@ -85,14 +94,17 @@ impl Sqs {
         let federation =
             self.federation.as_ref().ok_or_else(|| SqsError::invalid_action(ACTION))?;
         federation.admit(origin)?;
+
         let read = self.unsigned_buffers.read(or_unspecified(origin.address), body).await;
         let ChargedBody { bytes, permit: _permit } = read.map_err(body_error)?;
         exchange.is_body_read = true;
         if bytes.len() > MAX_REQUEST_BYTES {
             return Err(SqsErrorKind::Validation.because("The request is too large."));
         }
+
         let form = [exchange.query.clone(), parse_form(&bytes)?].concat();
         let params = AssumeRoleParams::parse(&form)?;
+
         self.wait_for_start().await;
         let result = if self.keys.accepts_any_key() {
             to_json(&params, &self.dev_session(&params), None)
@@ -130,7 +142,7 @@ fn to_json(
 ) -> Value {
     let SessionCredentials { session, token, secret } = credentials;
     let expires = UNIX_EPOCH + Duration::from_millis(session.expires_ms);
-    let claim = |name| identity.map(|identity| identity.value(name));
+
     json!({
         "Credentials": {
             "AccessKeyId": session.key_id,
@@ -142,9 +154,9 @@ fn to_json(
             "AssumedRoleId": format!("{}:{:.64}", session.role, params.session_name),
             "Arn": format!("arn:aws:sts::{ACCOUNT}:assumed-{}/{:.64}", session.role, params.session_name),
         },
-        "SubjectFromWebIdentityToken": claim("sub"),
-        "Provider": claim("iss"),
-        "Audience": claim("aud"),
+        "SubjectFromWebIdentityToken": identity.map(|identity| identity.value("sub")),
+        "Provider": identity.map(|identity| identity.value("iss")),
+        "Audience": identity.map(|identity| identity.value("aud")),
     })
 }
 

@@ -1,5 +1,5 @@
 //! The entries of the audit log for calls: changes of queues, topics, subscriptions, keys, quotas and
-//! nodes, looks at messages, and every call that is denied. See [`tercet_telemetry::AuditEvent`].
+//! nodes, reads of messages, and every call that is denied. See [`tercet_telemetry::AuditEvent`].
 
 use std::sync::LazyLock;
 
@@ -19,6 +19,13 @@ pub(crate) enum Audit {
     Change,
     /// The request shows messages.
     Read,
+}
+
+impl Audit {
+    /// For a request that has a dry run, which is not recorded.
+    pub(in crate::service) const fn change_unless_dry_run(is_dry_run: bool) -> Option<Self> {
+        if is_dry_run { None } else { Some(Self::Change) }
+    }
 }
 
 /// A running audited call. It is logged on drop, because a cancelled call may still take effect.
@@ -45,14 +52,16 @@ impl AuditEntry {
 
     /// Logs the entry with the error of the call, if it has failed.
     pub(crate) fn finish(mut self, failure: Option<&ServiceError>) {
-        // The client repeats it at once, with an id of that shard.
+        // A redirect is not logged. The client repeats the call at once, with a request id of that shard.
         if matches!(failure, Some(ServiceError::NotApplied { hint, .. }) if hint.shard.is_some()) {
             self.kind = None;
             return;
         }
+
         let event = &mut self.event;
         event.outcome = failure.map_or("done", |error| error.outcome().name());
         event.error = failure.map(ToString::to_string);
+
         if failure.is_some_and(|error| !matches!(error, ServiceError::Unknown { .. })) {
             self.kind = Some(AuditKind::Failure);
         }

@@ -29,6 +29,7 @@ impl Author {
     /// Refuses: `KeyWrong`.
     pub(in crate::service) fn of(caller: &Caller, teams: &Teams) -> ServiceResult<Self> {
         let Creator { credential, person } = caller.as_creator()?;
+
         let with_key = caller.with_pair(|pair| Self {
             credential,
             person,
@@ -45,7 +46,7 @@ impl Author {
 
     /// See [`tercet_queue_core::SubscriptionAttributes::guest_team`].
     pub(in crate::service) fn guest_team(&self, topic: &str) -> Option<String> {
-        (!self.manages(topic)).then(|| self.team.clone())
+        if self.manages(topic) { None } else { Some(self.team.clone()) }
     }
 
     pub(in crate::service) fn manages(&self, name: &str) -> bool {
@@ -63,9 +64,13 @@ impl Author {
         guest_team: &str,
         teams: &Teams,
     ) -> bool {
-        let is_same_team = teams.of(guest_team).unwrap_or(guest_team)
-            == teams.of(&self.team).unwrap_or(&self.team);
-        self.credential == credential || (!guest_team.is_empty() && is_same_team)
+        if self.credential == credential {
+            return true;
+        }
+
+        let their_team = teams.of(guest_team).unwrap_or(guest_team);
+        let own_team = teams.of(&self.team).unwrap_or(&self.team);
+        !guest_team.is_empty() && their_team == own_team
     }
 }
 
@@ -73,9 +78,11 @@ fn scope_of(pair: &KeyPair, permission: Permission) -> NameScope {
     NameScope { patterns: pair.patterns(permission).map(str::to_owned).collect() }
 }
 
-/// A pattern within the team of a key pair: the first that it manages, or else a prefix from which it receives, or
-/// a whole team to which it sends. To use one queue of a team makes nobody a member. A pattern without a quota
-/// comes last, and counts if it gets a quota later.
+/// A pattern that tells the team of a key pair. In the order of preference, it is one that the pair manages,
+/// a prefix or a team from which it receives, or a whole team to which it sends. Using a single queue of a
+/// team does not make it a member.
+///
+/// Patterns that belong to no team come last. Such a one counts if it gets a quota later.
 pub(in crate::service) fn team_of<'a>(pair: &'a KeyPair, teams: &Teams) -> Option<&'a str> {
     let received = pair.patterns(Receive).filter(|it| it.ends_with('*') || teams.contains(it));
     let sent = pair.patterns(Send).filter(|it| teams.contains(it));

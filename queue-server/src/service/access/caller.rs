@@ -51,7 +51,7 @@ pub(crate) struct Caller {
     key: Option<Arc<AuthenticatedKey>>,
 }
 
-/// The secret that the caller has proved. It is checked again at each use, because the key pair may
+/// The secret that the caller has proved to know. It is checked again at each use, because the key pair may
 /// be rotated, be revoked or expire meanwhile.
 struct AuthenticatedKey {
     keys: Arc<KeyRing>,
@@ -83,7 +83,10 @@ impl Caller {
     /// The same caller for another request that proves the same secret. Returns `None` if that
     /// secret is no longer valid.
     pub(crate) fn renew(self, origin: Origin) -> Option<Self> {
-        self.with_pair(|_| ()).is_ok().then_some(Self { origin, ..self })
+        if self.with_pair(|_| ()).is_err() {
+            return None;
+        }
+        Some(Self { origin, ..self })
     }
 
     /// Whose limits the caller shares. For a caller with a key pair or a role, this is its id.
@@ -97,8 +100,10 @@ impl Caller {
 
     /// The caller in the audit log: its name, and who has assumed the role.
     pub(crate) fn audit_name(&self) -> String {
-        self.session()
-            .map_or_else(|| self.name().to_owned(), |it| format!("{} as {}", it.subject, it.role))
+        match self.session() {
+            Some(session) => format!("{} as {}", session.subject, session.role),
+            None => self.name().to_owned(),
+        }
     }
 
     /// What a flow or a key pair remembers of this caller. Refuses: `KeyWrong`.
@@ -112,7 +117,7 @@ impl Caller {
 
     /// As [`Self::authorize`], without an error and an entry in the audit log.
     pub(crate) fn has(&self, needed: &RequiredPermission<'_>) -> bool {
-        self.with_pair(|pair| needed.check(pair).is_ok()).is_ok_and(|has| has != Some(false))
+        self.is_allowed_if(|pair| needed.check(pair).is_ok())
     }
 
     pub(crate) fn has_key(&self) -> bool {
@@ -137,18 +142,24 @@ impl Caller {
         inspect: impl FnOnce(&KeyPair) -> T,
     ) -> ServiceResult<Option<T>> {
         let Some(key) = &self.key else { return Ok(None) };
-        Ok(Some(key.keys.with_valid_pair(
-            &self.name,
-            &key.secret,
-            key.session.as_ref(),
-            inspect,
-        )?))
+
+        let inspected =
+            key.keys.with_valid_pair(&self.name, &key.secret, key.session.as_ref(), inspect)?;
+        Ok(Some(inspected))
     }
 
     /// Whether the caller has a permission on a name.
     pub(crate) fn may(&self, permission: Permission, name: &str) -> bool {
-        self.with_pair(|pair| pair.allows(permission, name))
-            .is_ok_and(|allows| allows != Some(false))
+        self.is_allowed_if(|pair| pair.allows(permission, name))
+    }
+
+    fn is_allowed_if(&self, allows: impl FnOnce(&KeyPair) -> bool) -> bool {
+        match self.with_pair(allows) {
+            Ok(Some(is_allowed)) => is_allowed,
+            // A caller without a key may do everything, and one whose key is no longer valid nothing.
+            Ok(None) => true,
+            Err(_) => false,
+        }
     }
 
     /// Checks the permission for an operation, and writes a refusal to the audit log.
@@ -159,11 +170,15 @@ impl Caller {
         operation: &str,
         needed: &RequiredPermission<'_>,
     ) -> ServiceResult<()> {
-        let checked =
-            self.with_pair(|pair| needed.check(pair)).and_then(|denied| denied.unwrap_or(Ok(())));
-        if checked.is_err() {
+        let checked = match self.with_pair(|pair| needed.check(pair)) {
+            Ok(Some(checked)) => checked,
+            Ok(None) => Ok(()),
+            Err(error) => Err(error),
+        };
+
+        if let Err(denial) = &checked {
             AuditEntry::new(self, operation, needed.shown_name(), AuditKind::Failure)
-                .finish(checked.as_ref().err());
+                .finish(Some(denial));
         }
         checked
     }
@@ -177,6 +192,7 @@ impl Caller {
         if scope.is_some() {
             return Err(ServiceRefusal::ValueMissing.because("only the server sets the scope"));
         }
+
         let patterns = self.with_pair(|pair| {
             permissions.iter().flat_map(|it| pair.patterns(*it)).map(str::to_owned).collect()
         })?;

@@ -18,11 +18,11 @@ use sha2::{Digest as _, Sha256};
 use tercet_queue_core::EncryptedSecret;
 
 use crate::config::Config;
-use crate::service::access::key_file::{KeyFileError, read_private};
+use crate::service::access::key_file::{InvalidKeyFile, KeyFileError, read_private};
 
 const MIN_KEY_CHARS: usize = 32;
 
-/// The published key of nodes that give every local caller all permissions anyway.
+/// The well-known key of local clusters, whose nodes give every local caller all permissions anyway.
 pub(crate) static LOCAL_CLUSTER_KEY: LazyLock<ClusterKeys> =
     LazyLock::new(|| ClusterKeys(vec![ClusterKey::new("local")]));
 
@@ -38,14 +38,17 @@ struct ClusterKey {
 
 impl ClusterKey {
     fn new(text: &str) -> Self {
-        let derive =
-            |purpose: &str| Sha256::new().chain_update(purpose).chain_update(text).finalize();
-        let key = UnboundKey::new(&AES_256_GCM, &derive("key\n")).expect("a hash has 256 bits");
+        let key =
+            UnboundKey::new(&AES_256_GCM, &derive("key\n", text)).expect("a hash has 256 bits");
         Self {
-            fingerprint: format!("{:.8x}", derive("fingerprint\n")),
+            fingerprint: format!("{:.8x}", derive("fingerprint\n", text)),
             cipher: LessSafeKey::new(key),
         }
     }
+}
+
+fn derive(purpose: &str, key: &str) -> sha2::digest::Output<Sha256> {
+    Sha256::new().chain_update(purpose).chain_update(key).finalize()
 }
 
 impl ClusterKeys {
@@ -53,14 +56,16 @@ impl ClusterKeys {
     pub(crate) fn read(config: &Config) -> Result<Self, KeyFileError> {
         let Some(file) = &config.cluster_key else { return Ok(LOCAL_CLUSTER_KEY.clone()) };
         let text = read_private(file)?;
-        let invalid = |reason| Err(KeyFileError::Invalid { file: file.clone(), reason });
-        let paths = file.canonicalize().ok().zip(config.data.canonicalize().ok());
-        if paths.is_some_and(|(file, data)| file.starts_with(data)) {
-            return invalid("it must be outside the data directory");
+
+        if let (Ok(real_file), Ok(data)) = (file.canonicalize(), config.data.canonicalize())
+            && real_file.starts_with(data)
+        {
+            return Err(InvalidKeyFile::InsideData.of(file));
         }
+
         let lines: Vec<&str> = text.split_whitespace().collect();
         if lines.is_empty() || lines.iter().any(|line| line.len() < MIN_KEY_CHARS) {
-            return invalid("it is not a cluster key; create one with: openssl rand -hex 32");
+            return Err(InvalidKeyFile::NoClusterKey.of(file));
         }
 
         if device_of(file) == device_of(&config.data) {
@@ -88,10 +93,12 @@ impl ClusterKeys {
 
     pub(crate) fn encrypt(&self, secret: &str) -> EncryptedSecret {
         let ClusterKey { fingerprint, cipher, .. } = self.newest();
-        let (nonce, mut bytes) = (rand::random::<[u8; NONCE_LEN]>(), secret.as_bytes().to_vec());
+        let nonce: [u8; NONCE_LEN] = rand::random();
+        let mut bytes = secret.as_bytes().to_vec();
         cipher
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes)
             .expect("a secret is short");
+
         let text = STANDARD_NO_PAD.encode([&nonce[..], &bytes].concat());
         EncryptedSecret::new(format!("{fingerprint}{text}"))
     }
@@ -101,6 +108,7 @@ impl ClusterKeys {
         let (cipher, text) = self.key_of(secret)?;
         let mut bytes = STANDARD_NO_PAD.decode(text).ok()?;
         let (nonce, rest) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
+
         let plain = cipher.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), rest);
         str::from_utf8(plain.ok()?).ok().map(str::to_owned)
     }

@@ -1,5 +1,5 @@
 //! Encryption at rest. The leader *seals* each body before it proposes it, so the log, the rows, snapshots
-//! and backups hold only ciphertext. The secrets and the URLs that the cluster stores are sealed, too.
+//! and backups contain only ciphertext. The secrets and the URLs that the cluster stores are sealed, too.
 //!
 //! ```text
 //!  cluster key ──wraps──> data key ──with a random salt──> subkey ──with a counter──> sealed body
@@ -36,7 +36,7 @@ use crate::service::error::{ServiceError, ServiceResult};
 type SubkeyName = [u8; 16];
 
 const HEADER_BYTES: usize = size_of::<SubkeyName>() + size_of::<u64>();
-/// At this number all subkeys are forgotten. Each start of a node adds one.
+/// At this number the cache of subkeys is cleared. Each start of a node adds one.
 const MAX_SUBKEYS: usize = 1_024;
 /// A process draws a new salt after this many bodies. Source: the limits of AES-GCM in RFC 9001, 6.6.
 const MAX_BODIES_PER_SUBKEY: u64 = 1 << 23;
@@ -82,6 +82,7 @@ impl Sealer {
         for part in [&self.name[..], &counter, body] {
             sealed.extend_from_slice(part);
         }
+
         let text = &mut sealed[HEADER_BYTES..];
         let tag = self.cipher.seal_in_place_separate_tag(nonce(counter), Aad::empty(), text);
         sealed.extend_from_slice(tag.expect("a body is far below the limit of AES-GCM").as_ref());
@@ -132,21 +133,29 @@ impl DataKeys {
     /// Unwraps the keys that are new to this node. Returns whether it knows all of them now.
     pub(crate) fn learn(&self, wrapped: &[WrappedKey]) -> bool {
         let mut keys = self.keys.write();
+
         let mut knows_all = true;
         for WrappedKey { id, key } in wrapped {
-            if keys.iter().all(|known| known.id != *id) {
-                let text = self.cluster_keys.decrypt(key);
-                let secret = text.and_then(|text| const_hex::decode_to_array(text).ok());
-                knows_all &= secret.is_some();
-                keys.extend(secret.map(|secret| DataKey { id: *id, secret }));
+            if keys.iter().any(|known| known.id == *id) {
+                continue;
+            }
+            match self.unwrap_secret(key) {
+                Some(secret) => keys.push(DataKey { id: *id, secret }),
+                None => knows_all = false,
             }
         }
-        if let Some(oldest) =
-            keys.iter().find(|key| wrapped.first().is_some_and(|it| it.id == key.id))
+
+        if let Some(first) = wrapped.first()
+            && let Some(oldest) = keys.iter().find(|key| key.id == first.id)
         {
             self.hash_key.get_or_init(|| hmac::Key::new(hmac::HMAC_SHA256, &oldest.secret));
         }
         knows_all
+    }
+
+    /// Returns `None` if none of this node's cluster keys has wrapped it.
+    fn unwrap_secret(&self, wrapped: &EncryptedSecret) -> Option<[u8; 32]> {
+        const_hex::decode_to_array(self.cluster_keys.decrypt(wrapped)?).ok()
     }
 
     /// All keys that this node knows, under its newest cluster key.
@@ -169,7 +178,7 @@ impl DataKeys {
         WrappedKey { id, key }: &WrappedKey,
         text: &str,
     ) -> Option<EncryptedSecret> {
-        let secret = const_hex::decode_to_array(self.cluster_keys.decrypt(key)?).ok()?;
+        let secret = self.unwrap_secret(key)?;
         Some(Sealer::new(DataKey { id: *id, secret }).encrypt(text))
     }
 
@@ -195,8 +204,11 @@ impl DataKeys {
             let _ =
                 timeout(FIRST_KEY_TIMEOUT, self.sealer.subscribe().wait_for(Option::is_some)).await;
         }
+
         let sealer = self.sealer.borrow().clone();
         let sealer = sealer.ok_or_else(|| ServiceError::not_applied(NO_DATA_KEY))?;
+
+        // Activating the same key again draws a new salt.
         if sealer.count.load(Ordering::Relaxed) >= MAX_BODIES_PER_SUBKEY {
             self.activate(sealer.key.id);
         }
@@ -206,24 +218,28 @@ impl DataKeys {
     /// The plaintext of a sealed body. Returns `None` if this node lacks its key, or if it was changed.
     pub(crate) fn open(&self, sealed: &[u8]) -> Option<Bytes> {
         let opened = self.try_open(sealed);
-        if opened.is_none() {
-            let count = self.unreadable.fetch_add(1, Ordering::Relaxed) + 1;
-            if count.is_power_of_two() {
-                tracing::error!(
-                    count,
-                    "cannot decrypt stored messages or secrets; they stay where they are"
-                );
-            }
+        if opened.is_some() {
+            return opened;
         }
-        opened
+
+        // The log line becomes ever rarer, so that many such bodies cannot flood the log.
+        let count = self.unreadable.fetch_add(1, Ordering::Relaxed) + 1;
+        if count.is_power_of_two() {
+            tracing::error!(
+                count,
+                "cannot decrypt stored messages or secrets; they stay where they are"
+            );
+        }
+        None
     }
 
     fn try_open(&self, sealed: &[u8]) -> Option<Bytes> {
         let (name, rest) = sealed.split_first_chunk()?;
         let (counter, ciphertext) = rest.split_first_chunk()?;
+
         let mut bytes = ciphertext.to_vec();
-        let length =
-            self.subkey(name)?.open_in_place(nonce(*counter), Aad::empty(), &mut bytes).ok()?.len();
+        let subkey = self.subkey(name)?;
+        let length = subkey.open_in_place(nonce(*counter), Aad::empty(), &mut bytes).ok()?.len();
         bytes.truncate(length);
         Some(bytes.into())
     }
@@ -232,7 +248,10 @@ impl DataKeys {
         if let Some(subkey) = self.subkeys.read().get(name) {
             return Some(Arc::clone(subkey));
         }
-        let subkey = Arc::new(self.find(u32::from_be_bytes(*name.first_chunk()?))?.subkey(name));
+
+        let key = self.find(u32::from_be_bytes(*name.first_chunk()?))?;
+        let subkey = Arc::new(key.subkey(name));
+
         let mut subkeys = self.subkeys.write();
         if subkeys.len() >= MAX_SUBKEYS {
             subkeys.clear();
@@ -250,7 +269,8 @@ impl DataKeys {
     /// A keyed hash, by which the state machine can compare two texts that it may not read. It is the same
     /// after each rotation.
     pub(crate) fn hash(&self, text: &str) -> Option<String> {
-        Some(const_hex::encode(&hmac::sign(self.hash_key.get()?, text.as_bytes()).as_ref()[..16]))
+        let tag = hmac::sign(self.hash_key.get()?, text.as_bytes());
+        Some(const_hex::encode(&tag.as_ref()[..16]))
     }
 
     /// As [`Self::hash`], for a number. Errors: `NotApplied` while the cluster has no data key.
@@ -284,11 +304,15 @@ impl OpenedRows<'_> {
 
     fn open(&self, sealed: &[u8]) -> Option<Bytes> {
         let opened = self.keys.open(sealed);
-        if opened.is_none() && self.keys.find(u32::from_be_bytes(*sealed.first_chunk()?)).is_none()
-        {
+        if opened.is_some() {
+            return opened;
+        }
+
+        let key_id = u32::from_be_bytes(*sealed.first_chunk()?);
+        if self.keys.find(key_id).is_none() {
             self.lacks_key.store(true, Ordering::Relaxed);
         }
-        opened
+        None
     }
 }
 

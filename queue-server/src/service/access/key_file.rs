@@ -24,29 +24,48 @@ pub(crate) enum KeyFileError {
     )]
     Exposed { file: PathBuf, mode: u32 },
     #[error("the key file {}: {reason}", file.display())]
-    Invalid { file: PathBuf, reason: &'static str },
+    Invalid { file: PathBuf, reason: InvalidKeyFile },
+}
+
+/// What is wrong with a key file that could be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InvalidKeyFile {
+    #[error("it must be outside the data directory")]
+    InsideData,
+    #[error("it is not a cluster key; create one with: openssl rand -hex 32")]
+    NoClusterKey,
+    #[error("it must hold AKID… and a secret of 16 characters or more")]
+    NoKeyPair,
+}
+
+impl InvalidKeyFile {
+    pub(super) fn of(self, file: &Path) -> KeyFileError {
+        KeyFileError::Invalid { file: file.to_owned(), reason: self }
+    }
 }
 
 /// Reads a file to which only its owner and its group have access.
 pub(super) fn read_private(file: &Path) -> Result<String, KeyFileError> {
     let unreadable = |error| KeyFileError::Unreadable { file: file.to_owned(), error };
+
     let mode = std::fs::metadata(file).map_err(unreadable)?.permissions().mode() & 0o777;
     if mode & OTHER_BITS != 0 {
         return Err(KeyFileError::Exposed { file: file.to_owned(), mode });
     }
+
     std::fs::read_to_string(file).map_err(unreadable)
 }
 
 /// Reads the operator's pair, `AKID… SECRET`, which may do everything.
 pub(crate) fn read_operator_key(file: &Path) -> Result<KeyPair, KeyFileError> {
-    match read_private(file)?.split_whitespace().collect::<Vec<_>>()[..] {
+    let text = read_private(file)?;
+    let words: Vec<&str> = text.split_whitespace().collect();
+
+    match words[..] {
         [id, secret] if id.starts_with("AKID") && secret.len() >= MIN_SECRET_CHARS => {
             Ok(pair(id, secret, vec![Grant::everything()]))
         }
-        _ => Err(KeyFileError::Invalid {
-            file: file.to_owned(),
-            reason: "it must hold AKID… and a secret of 16 characters or more",
-        }),
+        _ => Err(InvalidKeyFile::NoKeyPair.of(file)),
     }
 }
 

@@ -15,6 +15,7 @@ use tercet_queue_directory::limits::KEY_USE_INTERVAL_MS;
 use tercet_queue_directory::{
     DirectoryCommand, Grant, KeyCommand, KeyPair, ROLE_PREFIX, Trust, is_key_id,
 };
+use tercet_replica::ReadError;
 use tercet_telemetry::{AuditEvent, AuditKind};
 use tokio::sync::Notify;
 
@@ -41,9 +42,25 @@ pub(crate) struct KeyRing {
     fixed: Vec<KeyPair>,
     rate_limits: RateLimits,
     accepts_any_key: bool,
-    /// The stored pairs that were used, and whose last recorded use is old; and whether that was with a former secret.
+    /// The stored pairs whose use has yet to be recorded in the directory. The value is whether a former
+    /// secret was used.
     used: Mutex<BTreeMap<String, bool>>,
     has_used: Notify,
+}
+
+/// A valid secret of a key pair or a role.
+struct ValidSecret {
+    stored: EncryptedSecret,
+    plain: String,
+}
+
+/// A session whose token has been verified.
+struct VerifiedSession {
+    session: Session,
+    /// The secret of its role that has signed the token, as it is stored.
+    role_secret: EncryptedSecret,
+    /// The secret with which its client signs.
+    secret: String,
 }
 
 /// Why a caller is not authenticated.
@@ -60,6 +77,14 @@ pub(crate) enum KeyError {
     /// The node cannot read the directory, for example because it is starting. The pair may be valid.
     #[error("the node is not ready to check key pairs; retry")]
     NotReady,
+}
+
+/// The cause goes only to the log, because the caller is not authenticated.
+impl From<ReadError> for KeyError {
+    fn from(error: ReadError) -> Self {
+        tracing::debug!(%error, "cannot read the key pairs from the directory");
+        Self::NotReady
+    }
 }
 
 impl From<KeyError> for ServiceError {
@@ -79,22 +104,24 @@ impl KeyRing {
         accepts_local_key: bool,
         calls_per_s: u32,
     ) -> Self {
-        let local =
-            accepts_local_key.then(|| pair(LOCAL_KEY.0, LOCAL_KEY.1, vec![Grant::everything()]));
-        let fixed = operator.into_iter().chain(local).collect();
+        let mut fixed = Vec::from_iter(operator);
+        if accepts_local_key {
+            let (id, secret) = LOCAL_KEY;
+            fixed.push(pair(id, secret, vec![Grant::everything()]));
+        }
+
         Self { node: Some(node), ..Self::of(fixed).limited(calls_per_s) }
     }
 
     /// A key ring with only these pairs.
     pub(crate) fn of(fixed: Vec<KeyPair>) -> Self {
-        let (used, has_used) = (Mutex::default(), Notify::new());
         Self {
             node: None,
             fixed,
             rate_limits: RateLimits::new(0),
             accepts_any_key: false,
-            used,
-            has_used,
+            used: Mutex::default(),
+            has_used: Notify::new(),
         }
     }
 
@@ -134,42 +161,54 @@ impl KeyRing {
             let now = TimestampMs(tercet_replica::system_wall_nanos() / 1_000_000);
             return Ok(inspect(pair, now));
         }
+
         let node = self.node.as_ref().ok_or(KeyError::Unknown)?;
         let directory = node.directory().ok_or(KeyError::NotReady)?;
-        let now = directory.current_time().map_err(|_| KeyError::NotReady)?;
+        let now = directory.current_time()?;
+
         let read =
             directory.with_machine(|machine| machine.key_pair(id).map(|pair| inspect(pair, now)));
-        read.map_err(|_| KeyError::NotReady)?.ok_or(KeyError::Unknown)
+        read?.ok_or(KeyError::Unknown)
     }
 
-    /// Checks that a key pair has this id, or that it is the token of a session, before a body is read for it.
+    /// Checks that a key pair has this id, or that it is the token of a session. A protocol can do this before
+    /// it reads a request's body.
     pub(crate) fn check_id(&self, id: &str) -> Result<(), KeyError> {
         if Session::is_token(id) {
-            return self.open_session(id).map(drop);
+            return self.verify_token(id).map(drop);
         }
-        self.with_pair(id, |pair, _| pair.trust.is_none())?.then_some(()).ok_or(KeyError::Unknown)
+
+        // The id of a role authenticates nobody.
+        let is_role = self.with_pair(id, |pair, _| pair.trust.is_some())?;
+        if is_role { Err(KeyError::Unknown) } else { Ok(()) }
     }
 
-    /// Verifies a token. Returns its session, the stored secret of its role, and the secret of the session.
-    fn open_session(&self, token: &str) -> Result<(Session, EncryptedSecret, String), KeyError> {
-        let session = Session::claimed_by(token).filter(|it| it.role.starts_with(ROLE_PREFIX));
-        let session = session.ok_or(KeyError::Unknown)?;
-        let mut secrets = self.secrets_of(&session.role)?.into_iter();
-        let verified =
-            secrets.find_map(|(stored, plain)| Some((stored, session.verify(token, &plain)?)));
-        let (stored, secret) = verified.ok_or(KeyError::Unknown)?;
-        self.with_valid_pair(&session.role, &stored, Some(&session), |_| ())?;
-        Ok((session, stored, secret))
+    /// Checks that a valid secret of a role has signed this token, and that the session has not ended.
+    fn verify_token(&self, token: &str) -> Result<VerifiedSession, KeyError> {
+        let session = Session::claimed_by(token).ok_or(KeyError::Unknown)?;
+        if !session.role.starts_with(ROLE_PREFIX) {
+            return Err(KeyError::Unknown);
+        }
+
+        for ValidSecret { stored, plain } in self.secrets_of(&session.role)? {
+            if let Some(secret) = session.verify(token, &plain) {
+                self.with_valid_pair(&session.role, &stored, Some(&session), |_| ())?;
+                return Ok(VerifiedSession { session, role_secret: stored, secret });
+            }
+        }
+        Err(KeyError::Unknown)
     }
 
     /// The ids of all roles, and whom they trust.
     pub(crate) fn roles(&self) -> Result<Vec<(String, Trust)>, KeyError> {
-        let directory =
-            self.node.as_ref().and_then(|node| node.directory()).ok_or(KeyError::NotReady)?;
-        let role = |pair: &KeyPair| Some((pair.id.clone(), pair.trust.clone()?));
-        let roles =
-            directory.with_machine(|machine| machine.key_pairs().filter_map(role).collect());
-        roles.map_err(|_| KeyError::NotReady)
+        let node = self.node.as_ref().ok_or(KeyError::NotReady)?;
+        let directory = node.directory().ok_or(KeyError::NotReady)?;
+
+        let roles = directory.with_machine(|machine| {
+            let pairs = machine.key_pairs();
+            pairs.filter_map(|pair| Some((pair.id.clone(), pair.trust.clone()?))).collect()
+        });
+        Ok(roles?)
     }
 
     /// Whom the role `id` trusts.
@@ -185,9 +224,9 @@ impl KeyRing {
         claims: Claims,
         duration_s: u32,
     ) -> Result<SessionCredentials, KeyError> {
-        let (stored, secret) =
-            self.secrets_of(role)?.into_iter().next().ok_or(KeyError::Unknown)?;
-        self.with_valid_pair(role, &stored, None, |_| ())?;
+        let current = self.secrets_of(role)?.into_iter().next().ok_or(KeyError::Unknown)?;
+        self.with_valid_pair(role, &current.stored, None, |_| ())?;
+
         let now = self.with_pair(role, |_, now| now)?;
         let session = Session {
             role: role.to_owned(),
@@ -196,7 +235,7 @@ impl KeyRing {
             key_id: format!("ASIA{:016X}", rand::random::<u64>()),
             expires_ms: now.plus(u64::from(duration_s) * 1_000).0,
         };
-        Ok(session.sign(&secret))
+        Ok(session.sign(&current.plain))
     }
 
     /// Authenticates a caller. `is_proof` gets each valid secret of the pair `id`, and checks in
@@ -210,32 +249,53 @@ impl KeyRing {
         if self.accepts_any_key {
             return Ok(Caller::keyless("dev", origin));
         }
+
         if Session::is_token(id) {
-            let (session, stored, secret) = self.open_session(id)?;
-            is_proof(&secret).then_some(()).ok_or(KeyError::WrongSecret)?;
+            let VerifiedSession { session, role_secret, secret } = self.verify_token(id)?;
+            if !is_proof(&secret) {
+                return Err(KeyError::WrongSecret);
+            }
             let role = session.role.clone();
-            return Ok(Caller::with_key(Arc::clone(self), &role, stored, Some(session), origin));
+            return Ok(Caller::with_key(
+                Arc::clone(self),
+                &role,
+                role_secret,
+                Some(session),
+                origin,
+            ));
         }
-        self.check_id(id)?;
+
         // A signature may cover megabytes, so it is checked after the directory is unlocked.
+        self.check_id(id)?;
         let secrets = self.secrets_of(id)?;
-        let proven = secrets.into_iter().find(|(_, plain)| is_proof(plain));
-        let (secret, _) = proven.ok_or(KeyError::WrongSecret)?;
-        self.with_valid_pair(id, &secret, None, |_| ())?;
-        Ok(Caller::with_key(Arc::clone(self), id, secret, None, origin))
+        let Some(proven) = secrets.into_iter().find(|secret| is_proof(&secret.plain)) else {
+            return Err(KeyError::WrongSecret);
+        };
+
+        self.with_valid_pair(id, &proven.stored, None, |_| ())?;
+        Ok(Caller::with_key(Arc::clone(self), id, proven.stored, None, origin))
     }
 
-    /// The valid secrets of a pair, as they are stored and in clear. The current one is the first.
-    fn secrets_of(&self, id: &str) -> Result<Vec<(EncryptedSecret, String)>, KeyError> {
-        let stored =
+    /// The valid secrets of a pair. The current one is the first.
+    fn secrets_of(&self, id: &str) -> Result<Vec<ValidSecret>, KeyError> {
+        let secrets =
             self.with_pair(id, |pair, now| pair.secrets(now).cloned().collect::<Vec<_>>())?;
-        let decrypt = |secret: EncryptedSecret| {
-            let of_directory = || self.node.as_ref()?.data_keys.decrypt(&secret);
-            let plain = LOCAL_CLUSTER_KEY.decrypt(&secret).or_else(of_directory);
+
+        let mut valid = Vec::with_capacity(secrets.len());
+        for stored in secrets {
             // A node learns a data key a moment after its directory has it.
-            plain.map(|plain| (secret, plain)).ok_or(KeyError::NotReady)
-        };
-        stored.into_iter().map(decrypt).collect()
+            let plain = self.decrypt(&stored).ok_or(KeyError::NotReady)?;
+            valid.push(ValidSecret { stored, plain });
+        }
+        Ok(valid)
+    }
+
+    /// The secrets of fixed pairs are encrypted under the local cluster key, and stored ones under a data key.
+    fn decrypt(&self, secret: &EncryptedSecret) -> Option<String> {
+        if let Some(plain) = LOCAL_CLUSTER_KEY.decrypt(secret) {
+            return Some(plain);
+        }
+        self.node.as_ref()?.data_keys.decrypt(secret)
     }
 
     /// Authenticates a caller that has sent its secret.
@@ -266,7 +326,7 @@ impl KeyRing {
             if session.is_some_and(|session| session.expires_ms <= now.0) {
                 return Err(KeyError::SessionExpired);
             }
-            if let Some((session, trust)) = session.zip(pair.trust.as_ref())
+            if let (Some(session), Some(trust)) = (session, &pair.trust)
                 && !session.is_trusted_by(trust)
             {
                 return Err(KeyError::SessionExpired);
@@ -277,6 +337,7 @@ impl KeyRing {
         })?
     }
 
+    /// Notes the use of a pair for [`Self::record_uses`], unless the directory has a recent one.
     fn note_use(&self, pair: &KeyPair, is_former: bool, now: TimestampMs) {
         let last_used = if is_former { pair.former_last_used } else { pair.last_used };
         let is_recorded = last_used.is_some_and(|used| now.since(used) < KEY_USE_INTERVAL_MS);
@@ -293,10 +354,16 @@ impl KeyRing {
     pub(crate) fn log_failure(&self, origin: Origin, id: &str, error: &str) {
         let is_known =
             self.check_id(id).is_ok() || (is_key_id(id) && id.len() == GENERATED_ID_BYTES);
-        let name =
-            is_known.then(|| Session::claimed_by(id).map_or_else(|| id.to_owned(), |it| it.role));
+        let caller = if !is_known {
+            String::new()
+        } else if let Some(session) = Session::claimed_by(id) {
+            session.role
+        } else {
+            id.to_owned()
+        };
+
         let event = AuditEvent {
-            caller: name.unwrap_or_default(),
+            caller,
             address: origin.address,
             operation: "Authenticate".to_owned(),
             subject: origin.protocol.to_owned(),
@@ -322,6 +389,7 @@ impl KeyRing {
                 let _ =
                     directory.propose_via_leader(RequestId::NONE, &command, RECORD_TIMEOUT).await;
             }
+
             tokio::time::sleep(USE_REPORT_PAUSE).await;
             self.used.lock().retain(|id, is_former| used.get(id) != Some(is_former));
         }

@@ -3,7 +3,7 @@
 //! | permission | requests |
 //! |---|---|
 //! | send | send, publish; commit and roll back half (transactional) messages |
-//! | receive | receive; acknowledge, extend and release received messages |
+//! | receive | receive; acknowledge, extend and nack received messages |
 //! | read | settings, counts and lists, but no message; every other permission includes it |
 //! | subscribe | subscribe to a topic; change and remove one's own subscriptions |
 //! | operate | overrides, such as a pause; pause schedules; inspect; redrive to the sources |
@@ -95,7 +95,8 @@ fn shown(name: &str) -> &str {
 
 /// The refusal for a key pair that lacks a permission on a name.
 pub(in crate::service) fn denial(permission: Permission, name: &str) -> ServiceError {
-    let (permission, name) = (format!("{permission:?}").to_lowercase(), shown(name).escape_debug());
+    let permission = format!("{permission:?}").to_lowercase();
+    let name = shown(name).escape_debug();
     ServiceRefusal::PermissionDenied
         .because(format!("the key pair lacks the {permission} permission on \"{name}\""))
 }

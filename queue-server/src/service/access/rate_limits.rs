@@ -1,8 +1,8 @@
 //! How many calls one key pair may make in a second at this node, over all protocols.
 //!
-//! This is the generic cell rate algorithm, with reservations, which `governor` lacks. A consumer may reserve a
-//! turn instead of being refused. While other calls are refused, the turns take only half of the rate.
-//! So neither a producer nor an idle consumer can starve the other.
+//! This is the generic cell rate algorithm (GCRA), with reservations, which `governor` lacks. A consumer may
+//! reserve a turn instead of being refused. While other calls are being refused, such turns take only half of
+//! the rate. So a producer cannot starve a consumer, and an idle consumer cannot starve a producer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 const MAX_ENTRIES: usize = 2 * MAX_KEY_PAIRS;
 /// After an idle period, the calls of this time may arrive at once.
 const BURST: Duration = Duration::from_secs(1);
-/// A refused call keeps its half of the rate for this long, which covers the backoff of an SDK.
+/// After a refusal, turns take only half of the rate for this long. That covers the backoff of an SDK.
 const SHARING_TIME: Duration = Duration::from_secs(30);
 
 /// The rate limits of all key pairs.
@@ -27,9 +27,11 @@ pub(crate) struct RateLimits {
 }
 
 struct Bucket {
-    /// When the calls so far are paid for.
+    /// When the bucket is full again, if no further call comes. GCRA calls it the theoretical arrival time.
     full_at: Instant,
+    /// The earliest turn that a consumer can reserve.
     next_turn: Instant,
+    /// Until then turns leave half of the rate to other calls.
     shared_until: Instant,
 }
 
@@ -81,6 +83,7 @@ impl RateLimits {
             let now = Instant::now();
             let mut bucket = self.bucket(id, now);
             let turn = bucket.next_turn.max(now + bucket.wait(now, self.interval));
+
             if turn == now {
                 bucket.charge(now, self.interval);
                 return true;
@@ -89,7 +92,7 @@ impl RateLimits {
                 return false;
             }
 
-            // A bucket that fills up shows that the others leave their half unused.
+            // If the bucket fills up, the other calls do not use their half, and the turns may have all.
             let is_used_up = bucket.full_at > now + BURST / 2;
             let shares = if now < bucket.shared_until && is_used_up { 2 } else { 1 };
             bucket.next_turn = turn + self.interval * shares;

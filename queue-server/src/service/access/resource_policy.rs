@@ -45,10 +45,9 @@ impl Denials {
     /// An empty or malformed policy denies nothing.
     pub(crate) fn of(policy: &str) -> Self {
         let policy: Value = serde_json::from_str(policy).unwrap_or_default();
-        let is_denial =
-            |it: &&Value| it["Effect"].as_str().is_some_and(|it| it.eq_ignore_ascii_case("Deny"));
+
         let mut denials = Self::default();
-        for statement in one_or_many(&policy["Statement"]).iter().filter(is_denial) {
+        for statement in one_or_many(&policy["Statement"]).iter().filter(|it| is_denial(it)) {
             let actions = one_or_many(&statement["Action"]).iter().filter_map(Value::as_str);
             let permissions = actions.map(permissions_of).fold(0, |all, one| all | one);
             if demands_tls(statement) && permissions != 0 {
@@ -61,14 +60,20 @@ impl Denials {
     }
 }
 
+fn is_denial(statement: &Value) -> bool {
+    statement["Effect"].as_str().is_some_and(|effect| effect.eq_ignore_ascii_case("Deny"))
+}
+
+/// A policy may have a single value in place of a list.
 fn one_or_many(value: &Value) -> &[Value] {
     value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
 /// The only member of an object, if it has this name in any case.
 fn only_member<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
-    let (key, value) = object.as_object().filter(|it| it.len() == 1)?.iter().next()?;
-    key.eq_ignore_ascii_case(name).then_some(value)
+    let members = object.as_object()?;
+    let (key, value) = members.iter().next()?;
+    if members.len() == 1 && key.eq_ignore_ascii_case(name) { Some(value) } else { None }
 }
 
 /// Whether a statement is for everybody, with the one condition that `aws:SecureTransport` is false.
@@ -76,27 +81,37 @@ fn demands_tls(statement: &Value) -> bool {
     let principal = &statement["Principal"];
     let principals = only_member(principal, "AWS").or_else(|| only_member(principal, "*"));
     let is_for_all = one_or_many(principals.unwrap_or(principal)).iter().any(|it| it == "*");
+
     let condition = &statement["Condition"];
     let test = only_member(condition, "Bool").or_else(|| only_member(condition, "BoolIfExists"));
     let value = test.and_then(|test| only_member(test, "aws:SecureTransport")).map(one_or_many);
-    is_for_all && matches!(value, Some([value]) if *value == false || value == "false")
+    let is_without_tls = matches!(value, Some([value]) if *value == false || value == "false");
+
+    is_for_all && is_without_tls
 }
 
 /// The permissions for an action such as `sqs:SendMessage`, `SNS:*Message` or `*`, as a bit set.
 fn permissions_of(action: &str) -> u8 {
     let action = action.rsplit(':').next().unwrap_or_default().to_ascii_lowercase();
-    // Whatever stands between the first and the last wildcard counts as one. That can only deny more.
-    let is_match = |name: &&str| match (action.find(['*', '?']), action.rfind(['*', '?'])) {
-        (Some(first), Some(last)) => {
-            name.starts_with(&action[..first]) && name.ends_with(&action[last + 1..])
+
+    let mut permissions = 0;
+    for (permission, names) in ACTIONS {
+        if names.iter().any(|name| matches_action(&action, name)) {
+            permissions |= permission as u8;
         }
-        _ => action == *name,
-    };
-    let matching = ACTIONS.iter().filter(|(_, names)| names.iter().any(is_match));
-    matching
-        .map(|(permission, _)| *permission as u8)
-        .reduce(|all, one| all | one)
-        .unwrap_or(Manage as u8)
+    }
+    if permissions == 0 { Manage as u8 } else { permissions }
+}
+
+/// Everything from the first to the last wildcard of `pattern` counts as one wildcard. That can only deny
+/// more.
+fn matches_action(pattern: &str, action: &str) -> bool {
+    match (pattern.find(['*', '?']), pattern.rfind(['*', '?'])) {
+        (Some(first), Some(last)) => {
+            action.starts_with(&pattern[..first]) && action.ends_with(&pattern[last + 1..])
+        }
+        _ => pattern == action,
+    }
 }
 
 /// Whether a `RedriveAllowPolicy` lets the queue `source` use its queue for dead letters. `None` stands for a
@@ -104,6 +119,7 @@ fn permissions_of(action: &str) -> u8 {
 pub(in crate::service) fn allows_dead_letters(policy: &str, source: Option<&str>) -> bool {
     let policy: Value = serde_json::from_str(policy).unwrap_or_default();
     let mut arns = one_or_many(&policy["sourceQueueArns"]).iter().filter_map(Value::as_str);
+
     match policy["redrivePermission"].as_str() {
         Some("denyAll") => false,
         Some("byQueue") => source.is_none() || arns.any(|arn| arn.rsplit(':').next() == source),

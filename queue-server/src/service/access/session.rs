@@ -1,6 +1,6 @@
-//! The sessions of roles. Nothing is stored for one: its token says all, and is signed with the secret of
-//! its role. So a session ends when it expires, and at once when its role is deleted, is rotated, or no longer
-//! trusts its holder.
+//! The sessions of roles. They are stateless: the token contains the whole session, and is signed with the
+//! secret of its role. So a session ends when it expires, and at once when its role is deleted, is rotated, or
+//! no longer trusts its subject.
 //!
 //! ```text
 //!  token  = "session." Base64(JSON of the session) "." Base64(HMAC(role's secret, "token" JSON))
@@ -41,7 +41,7 @@ pub(crate) struct Session {
     pub(crate) expires_ms: u64,
 }
 
-/// A session with what its holder needs to use it.
+/// A session with what a client needs to use it.
 pub(crate) struct SessionCredentials {
     pub(crate) session: Session,
     pub(crate) token: String,
@@ -49,7 +49,8 @@ pub(crate) struct SessionCredentials {
 }
 
 impl Session {
-    /// A shorter limit on sessions does not end this one. An SDK renews by the clock, and never after an error.
+    /// Only the claims are compared. Lowering a role's longest duration does not end a running session,
+    /// because an SDK renews its session by the clock, and never after an error.
     pub(super) fn is_trusted_by(&self, trust: &Trust) -> bool {
         trust.admits(|claim| self.claims.get(claim).into_iter().flatten().map(String::as_str))
     }
@@ -61,8 +62,13 @@ impl Session {
 
     /// What a token claims. Nothing is verified.
     pub(crate) fn claimed_by(token: &str) -> Option<Self> {
-        let rest = token.strip_prefix(TOKEN_PREFIX).filter(|_| token.len() <= MAX_TOKEN_BYTES)?;
-        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(rest.split_once('.')?.0).ok()?).ok()
+        if token.len() > MAX_TOKEN_BYTES {
+            return None;
+        }
+
+        let (payload, _signature) = token.strip_prefix(TOKEN_PREFIX)?.split_once('.')?;
+        let json = URL_SAFE_NO_PAD.decode(payload).ok()?;
+        serde_json::from_slice(&json).ok()
     }
 
     pub(crate) fn sign(self, role_secret: &str) -> SessionCredentials {
@@ -71,6 +77,7 @@ impl Session {
         let [signature, secret] = ["token", "secret"].map(|purpose| {
             URL_SAFE_NO_PAD.encode(hmac::sign(&key, format!("{purpose}{json}").as_bytes()))
         });
+
         let token = format!("{TOKEN_PREFIX}{}.{signature}", URL_SAFE_NO_PAD.encode(&json));
         SessionCredentials { session: self, token, secret }
     }
@@ -78,7 +85,8 @@ impl Session {
     /// The secret of this session, if `token` is its token under `role_secret`.
     pub(super) fn verify(&self, token: &str, role_secret: &str) -> Option<String> {
         let signed = self.clone().sign(role_secret);
-        bool::from(signed.token.as_bytes().ct_eq(token.as_bytes())).then_some(signed.secret)
+        let is_authentic = bool::from(signed.token.as_bytes().ct_eq(token.as_bytes()));
+        if is_authentic { Some(signed.secret) } else { None }
     }
 }
 

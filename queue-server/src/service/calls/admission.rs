@@ -1,7 +1,7 @@
 //! Admission control: whether an authenticated call may run now. Each protocol asks once for each call.
 //!
-//! A call is refused if its caller overloads the node, or is over its rate limit. Only consumers can end a
-//! backlog, so their calls may wait for a turn.
+//! A call is refused if its caller overloads the node, or is over its rate limit. Only consumers can drain a
+//! backlog, so their calls are delayed instead, where possible.
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use crate::service::state::QueueService;
 
 /// Well below the shortest timeout of a client's attempt.
 const MAX_TURN_WAIT: Duration = Duration::from_secs(2);
-/// No waiting receive reserves a later turn than this, so deletes never wait for many of them.
+/// A receive reserves no turn that is further away than this, so deletes never queue behind many receives.
 const MAX_RECEIVE_TURN_WAIT: Duration = Duration::from_secs(1);
-/// The first and the longest pause of a call that has no turn yet.
+/// The first and the longest backoff of a call that has no turn yet.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// When a client may try a call again that was shed.
@@ -42,8 +42,8 @@ impl From<Throttled> for ServiceError {
 }
 
 impl QueueService {
-    /// Admits a call, and counts it against the rate limit. A consumer's call waits briefly for its turn, so that
-    /// a producer with the same key pair cannot keep it from working.
+    /// Admits a call, and counts it against the rate limit. A consumer's call waits briefly for its turn, so
+    /// that a producer with the same key pair cannot starve it.
     pub(crate) async fn admit(&self, caller: &Caller, class: CallClass) -> Result<(), Throttled> {
         if self.load_shedder().sheds(caller.name(), class) {
             let Origin { request_id: id, protocol: operation, .. } = caller.origin;
@@ -84,6 +84,7 @@ impl QueueService {
             {
                 return true;
             }
+
             if left.is_zero() {
                 return false;
             }

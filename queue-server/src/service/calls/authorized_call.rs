@@ -67,6 +67,7 @@ impl<'a> AuthorizedCall<'a> {
             is_direct: false,
             _in_flight: service.node().shutdown().track(),
         };
+
         match caller.authorize(operation, needed) {
             Ok(()) => Ok(call),
             Err(denial) => {
@@ -82,7 +83,7 @@ impl<'a> AuthorizedCall<'a> {
     }
 
     /// Counts the call as load until it ends.
-    pub(in crate::service) fn hold(&mut self, load: Option<CountedCall>) {
+    pub(in crate::service) fn set_load(&mut self, load: Option<CountedCall>) {
         self.load = load;
     }
 
@@ -131,6 +132,7 @@ impl<'a> AuthorizedCall<'a> {
     /// messages that were sent after that.
     fn authorize_again<O: ServiceOperation>(&self, reply: O::Reply) -> ServiceResult<O::Reply> {
         let Some(Access { permission, name }) = &self.access else { return Ok(reply) };
+
         match self.caller.authorize(self.operation, &RequiredPermission::one(*permission, name)) {
             Err(denial @ ServiceError::Refused { .. }) => {
                 O::take_back(reply, self.service, name.clone());
@@ -143,6 +145,7 @@ impl<'a> AuthorizedCall<'a> {
     /// Records the end of the call. A denial by a quota goes to the audit log, whatever the call.
     pub(in crate::service) fn finish(self, failure: Option<&ServiceError>) {
         self.log(failure);
+
         if let Some(audit) = self.audit {
             audit.finish(failure);
         } else if let Some(access) = &self.access
@@ -151,6 +154,7 @@ impl<'a> AuthorizedCall<'a> {
             AuditEntry::new(self.caller, self.operation, &access.name, AuditKind::Failure)
                 .finish(failure);
         }
+
         self.service.request_durations().record(self.caller, self.operation, self.started, failure);
     }
 
@@ -170,7 +174,7 @@ impl<'a> AuthorizedCall<'a> {
 
         let Some(cause) = failure else { return };
         let is_fault = match cause {
-            // The client follows these.
+            // The client follows these redirects, so they are no failures.
             ServiceError::NotLeader { leader: Some(_) }
             | ServiceError::Migrated { shard: Some(_) } => return,
             ServiceError::NotApplied { hint, .. } if hint.shard.is_some() => return,

@@ -42,7 +42,7 @@ impl CallRegistry for BTreeMap<&str, Handler> {
     }
 }
 
-/// The future does not keep `request`, which shares its memory with other calls.
+/// The future does not keep `request`, which would pin a buffer that it shares with other calls.
 fn decode_and_start<C: LeaderCall>(
     leader: ShardLeader<'_>,
     request: Bytes,
@@ -61,9 +61,11 @@ impl ForwardedCalls {
     }
 
     async fn reply(&self, mut request: Bytes) -> ServiceResult<Bytes> {
-        let stopping = || ServiceError::not_applied("the node is stopping");
-        let service = self.0.upgrade().ok_or_else(stopping)?;
+        let Some(service) = self.0.upgrade() else {
+            return Err(ServiceError::not_applied("the node is stopping"));
+        };
         let _in_flight = service.node().shutdown().track();
+
         let mut call = decode_header(&mut request)?;
         let request_id = std::mem::take(&mut call.request_id);
         let shard = call.shard;
@@ -92,12 +94,14 @@ async fn run(service: &QueueService, call: ForwardedCall, request: Bytes) -> Ser
             let Some(handler) = HANDLERS.get(name) else {
                 return Err(ServiceError::not_applied("this release does not support the call"));
             };
+
             let shard = service.node().shard(ShardId(call.shard));
             let shard = shard.ok_or(ServiceError::NotLeader { leader: None })?;
             if !shard.is_leader() {
                 return Err(shard.leader().into());
             }
-            // Its name shares its memory with other calls.
+
+            // The header would pin a buffer that it shares with other calls.
             drop(call);
             handler(ShardLeader { service, shard: &shard }, request)?.await
         }

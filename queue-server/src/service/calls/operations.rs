@@ -61,7 +61,7 @@ pub(crate) trait ServiceOperation: RequestMessage {
     fn run(self, context: CallContext<'_>) -> impl Replying<Self>;
 }
 
-/// The future of the reply to `R`. Sends, receives and deletes return theirs as it is. The rare
+/// The future of the reply to `R`. Sends, receives and deletes return theirs unboxed. The rare
 /// operations box theirs, so that the future of a protocol's call stays small.
 pub(crate) trait Replying<R: RequestMessage>:
     Future<Output = ServiceResult<R::Reply>> + Send
@@ -86,6 +86,7 @@ impl QueueService {
     ) -> ServiceResult<O::Reply> {
         let call = self.authorize(caller, &mut operation)?;
         let resets = self.prepare_poll::<O>(&call).await?;
+
         let context = CallContext { service: self, caller };
         let result = CURRENT_CALL.scope(caller.origin.request_id, operation.run(context)).await;
         call.conclude::<O>(self.hide_reset::<O>(resets, result))
@@ -101,6 +102,7 @@ impl QueueService {
         let mut call = self.authorize(caller, &mut operation)?;
         call.set_direct();
         let resets = self.prepare_poll::<O>(&call).await?;
+
         let result = match direct_shard(self, &operation) {
             Ok(Some(shard)) => match shard.led() {
                 Some(shard) => {
@@ -113,10 +115,12 @@ impl QueueService {
             Ok(None) => operation.run(CallContext { service: self, caller }).await,
             Err(error) => Err(error),
         };
+
         call.conclude::<O>(self.hide_reset::<O>(resets, result))
     }
 
-    /// After a reset of the test server, a running worker finds its queue again. Returns the number of resets.
+    /// On a test server that was reset, creates the queue of a running worker again before its poll. Returns
+    /// the number of resets so far.
     async fn prepare_poll<O: ServiceOperation>(
         &self,
         call: &AuthorizedCall<'_>,
@@ -142,8 +146,8 @@ impl QueueService {
         }
     }
 
-    /// Creates a queue again that had consumers before a reset. A worker that has made its own queue, as Celery
-    /// does, would not survive its absence.
+    /// Creates a queue again if it had consumers before a reset. A worker that creates its own queue at its
+    /// start, as Celery does, would crash if the queue vanished.
     pub(crate) fn restore_after_reset<'a>(
         &'a self,
         queue: &'a str,
@@ -177,6 +181,7 @@ impl QueueService {
         if !request.hash_only {
             call.audit(Audit::Change, &request);
         }
+
         let parts = backups::backup(self, request).await;
         call.finish(parts.as_ref().err());
         parts
@@ -188,9 +193,9 @@ impl QueueService {
         caller: &Caller,
         name: &str,
     ) -> ServiceResult<()> {
-        self.call(caller, CreateQueueRequest { queue: name.to_owned(), ..Default::default() })
-            .await
-            .map(drop)
+        let request = CreateQueueRequest { queue: name.to_owned(), ..Default::default() };
+        self.call(caller, request).await?;
+        Ok(())
     }
 
     /// Refuses a call without TLS if the policy of its queue or topic denies that. Whoever manages the whole
@@ -206,14 +211,18 @@ impl QueueService {
         if caller.origin.has_tls || !caller.has_key() {
             return Ok(());
         }
+
         let Some(directory) = self.node().directory() else { return Ok(()) };
         let denied = directory.with_machine(|machine| machine.needs_tls(kind, name))?;
-        let is_about_settings = matches!(permission, Permission::Read | Permission::Manage);
-        if denied & permission as u8 == 0
-            || (is_about_settings && caller.may(Permission::Manage, ALL))
-        {
+        if denied & permission as u8 == 0 {
             return Ok(());
         }
+
+        let is_about_settings = matches!(permission, Permission::Read | Permission::Manage);
+        if is_about_settings && caller.may(Permission::Manage, ALL) {
+            return Ok(());
+        }
+
         let denial = ServiceRefusal::PermissionDenied.because(format!(
             "the policy of {name} denies this call without TLS; connect with https"
         ));
@@ -230,7 +239,8 @@ impl QueueService {
     ) -> Option<CountedCall> {
         let leaderless = self.leaderless_shards();
         if !leaderless.is_empty() {
-            // A list needs all shards, and a new name the directory.
+            // A call without a route may wait for any shard: a list needs all of them, and a new name
+            // needs the directory.
             let route = self.router().resolve_locally(kind, name).ok()??;
             if leaderless.contains(route.shard.id()) {
                 return None;
@@ -248,18 +258,21 @@ impl QueueService {
         let needed = operation.permission();
         let mut call = AuthorizedCall::new(self, caller, O::NAME, &needed)?;
         let audit = operation.audit();
-        // The further names are target queues.
+
+        // The first name belongs to the call's own kind, and all further ones are target queues.
         let kinds = std::iter::once(O::KIND).chain(std::iter::repeat(NameKind::Queue));
         for ((permission, name), kind) in needed.list().iter().zip(kinds) {
             self.check_transport(caller, O::NAME, kind, *permission, name)?;
-            // Whoever sees a body receives it.
+            // A call that shows bodies counts as a receive.
             if audit == Some(Audit::Read) {
                 self.check_transport(caller, O::NAME, kind, Permission::Receive, name)?;
             }
         }
+
         if let Some(audit) = audit {
             call.audit(audit, &*operation);
         }
+
         if O::HAS_REQUEST_ID {
             bind_request_id(operation, caller.session_owner(), |it| {
                 self.node().data_keys.conceal(it)
@@ -268,7 +281,7 @@ impl QueueService {
         operation.identify(caller);
 
         if !O::IS_POLL {
-            call.hold(self.count_as_load(caller, O::KIND, call.name()));
+            call.set_load(self.count_as_load(caller, O::KIND, call.name()));
         }
         Ok(call)
     }

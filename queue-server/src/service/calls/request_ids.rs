@@ -22,8 +22,10 @@ use super::operations::ServiceOperation;
 use crate::service::Caller;
 use crate::service::error::ServiceResult;
 
-/// Adds the owner and the digest to the request id, if the request has one. The digest is stored in clear, and a
-/// short body could be computed from its hash. So `conceal` turns that into a keyed one.
+/// Adds the owner and the digest to the request id, if the request has one.
+///
+/// The digest is stored unencrypted, and a short body could be guessed from a plain hash. So `conceal`
+/// turns it into a keyed hash.
 pub(super) fn bind_request_id<O: ServiceOperation>(
     request: &mut O,
     owner: u64,
@@ -32,9 +34,12 @@ pub(super) fn bind_request_id<O: ServiceOperation>(
     let id = request.request_id();
     request.set_request_id(None);
     let Some(id) = id else { return Ok(()) };
+
     let mut input = request.digest_input();
     input.extend_from_slice(O::NAME.as_bytes());
-    request.set_request_id(Some(RequestId { owner, digest: conceal(key_hash(&input))?, ..id }));
+    let digest = conceal(key_hash(&input))?;
+
+    request.set_request_id(Some(RequestId { owner, digest, ..id }));
     Ok(())
 }
 
@@ -78,11 +83,14 @@ impl WithBody for NewPublication {
 pub(super) fn digest_input_of_messages(name: &str, messages: &mut [impl WithBody]) -> Vec<u8> {
     let mut input = name.as_bytes().to_vec();
     for message in messages {
+        // The body and the trace are taken out while the rest is encoded, and then put back.
         let (body, headers) = message.body_and_headers();
         let taken_body = std::mem::take(body);
         let taken_trace = headers.remove_entry(TRACEPARENT);
+
         input.extend_from_slice(&key_hash(&taken_body).to_le_bytes());
         input.append(&mut message.encode_length_delimited_to_vec());
+
         let (body, headers) = message.body_and_headers();
         *body = taken_body;
         headers.extend(taken_trace);

@@ -33,19 +33,19 @@ pub(in crate::service) async fn create_key(
     call: CreateKeyRequest,
     caller: &Caller,
 ) -> ServiceResult<CreateKeyReply> {
-    let (id, secret) = (format!("AKID{}", random_text()), random_text());
-    change_key(
-        service,
-        KeyCommand::Create {
-            id: id.clone(),
-            secret: service.node().data_keys.sealer().await?.encrypt(&secret),
-            grants: from_wire_grants(call.grants),
-            name: call.name,
-            expires: (call.expires_ms > 0).then_some(TimestampMs(call.expires_ms)),
-            by: caller.as_creator()?,
-        },
-    )
-    .await?;
+    let id = format!("AKID{}", random_text());
+    let secret = random_text();
+    let expires = if call.expires_ms == 0 { None } else { Some(TimestampMs(call.expires_ms)) };
+
+    let command = KeyCommand::Create {
+        id: id.clone(),
+        secret: service.node().data_keys.sealer().await?.encrypt(&secret),
+        grants: from_wire_grants(call.grants),
+        name: call.name,
+        expires,
+        by: caller.as_creator()?,
+    };
+    change_key(service, command).await?;
     Ok(CreateKeyReply { id, secret })
 }
 
@@ -65,17 +65,15 @@ pub(in crate::service) async fn create_role(
     let id = format!("{ROLE_PREFIX}{name}");
     let arn = format!("arn:aws:iam::{ACCOUNT}:{id}");
     let secret = service.node().data_keys.sealer().await?.encrypt(&random_text());
-    change_key(
-        service,
-        KeyCommand::CreateRole {
-            id,
-            secret,
-            grants: from_wire_grants(grants),
-            trust,
-            by: caller.as_creator()?,
-        },
-    )
-    .await?;
+
+    let command = KeyCommand::CreateRole {
+        id,
+        secret,
+        grants: from_wire_grants(grants),
+        trust,
+        by: caller.as_creator()?,
+    };
+    change_key(service, command).await?;
     Ok(CreateRoleReply { arn })
 }
 
@@ -84,12 +82,14 @@ pub(in crate::service) async fn list_keys(
     call: ListKeysRequest,
 ) -> ServiceResult<ListKeysReply> {
     let limit = page_limit(call.limit)?;
+
     let directory = service.router().directory()?;
     let keys = directory.read_via_leader(DIRECTORY_TIMEOUT, |view| {
         view.machine.key_pairs().map(to_wire_key).collect()
     });
     let keys: Vec<Key> = keys.await.map_err(ServiceError::not_applied)?;
-    let (keys, next) = page(keys, |key| &key.id, (&call.after, limit));
+
+    let (keys, next) = page(keys, |key| &key.id, &call.after, limit);
     Ok(ListKeysReply { keys, next })
 }
 
@@ -102,11 +102,12 @@ pub(in crate::service) async fn rotate_key(
     let secret = random_text();
     let stored_secret = service.node().data_keys.sealer().await?.encrypt(&secret);
     let is_role = id.starts_with(ROLE_PREFIX);
-    change_key(
-        service,
-        KeyCommand::Rotate { id, secret: stored_secret, overlap_ms, by: caller.as_creator()? },
-    )
-    .await?;
+
+    let command =
+        KeyCommand::Rotate { id, secret: stored_secret, overlap_ms, by: caller.as_creator()? };
+    change_key(service, command).await?;
+
+    // The secret of a role only signs its sessions, and is never shown.
     Ok(RotateKeyReply { secret: if is_role { String::new() } else { secret } })
 }
 
@@ -121,14 +122,16 @@ pub(in crate::service) async fn grant_key(
     let mut after = before.clone();
     after.regrant(grants.clone())?;
 
+    // If permissions are taken away, the choice applies to the flows that needed them.
     if !after.includes(&before) {
         apply_choice(service, &call.id, choice, |flow| {
             could_make(&before, flow) && !could_make(&after, flow)
         })
         .await?;
     }
-    change_key(service, KeyCommand::Grant { id: call.id, grants, by: caller.as_creator()? })
-        .await?;
+
+    let command = KeyCommand::Grant { id: call.id, grants, by: caller.as_creator()? };
+    change_key(service, command).await?;
     Ok(GrantKeyReply {})
 }
 
@@ -137,16 +140,9 @@ pub(in crate::service) async fn update_key(
     UpdateKeyRequest { id, name, expires_ms }: UpdateKeyRequest,
     caller: &Caller,
 ) -> ServiceResult<UpdateKeyReply> {
-    change_key(
-        service,
-        KeyCommand::Update {
-            id,
-            name,
-            expires: expires_ms.map(TimestampMs),
-            by: caller.as_creator()?,
-        },
-    )
-    .await?;
+    let expires = expires_ms.map(TimestampMs);
+    let command = KeyCommand::Update { id, name, expires, by: caller.as_creator()? };
+    change_key(service, command).await?;
     Ok(UpdateKeyReply {})
 }
 
@@ -174,6 +170,7 @@ pub(in crate::service) async fn update_role(
     if !trust.includes(&before) {
         apply_choice(service, &id, choice, |_| true).await?;
     }
+
     change_key(service, KeyCommand::SetTrust { id, trust, by: caller.as_creator()? }).await?;
     Ok(UpdateRoleReply {})
 }
@@ -231,29 +228,33 @@ fn random_text() -> String {
 }
 
 fn from_wire_grants(grants: Vec<KeyGrant>) -> Vec<Grant> {
-    let permission_bits = |grant: &KeyGrant| {
-        let flags = [
-            (grant.send, Permission::Send),
-            (grant.receive, Permission::Receive),
-            (grant.manage, Permission::Manage),
-            (grant.read, Permission::Read),
-            (grant.subscribe, Permission::Subscribe),
-            (grant.operate, Permission::Operate),
-        ];
-        flags
-            .into_iter()
-            .filter(|(is_set, _)| *is_set)
-            .map(|(_, permission)| permission as u8)
-            .sum()
-    };
     grants
         .into_iter()
         .map(|grant| Grant { permissions: permission_bits(&grant), pattern: grant.pattern })
         .collect()
 }
 
-fn to_wire_key(pair: &KeyPair) -> Key {
-    let grant = |grant: &Grant| KeyGrant {
+fn permission_bits(grant: &KeyGrant) -> u8 {
+    let flags = [
+        (grant.send, Permission::Send),
+        (grant.receive, Permission::Receive),
+        (grant.manage, Permission::Manage),
+        (grant.read, Permission::Read),
+        (grant.subscribe, Permission::Subscribe),
+        (grant.operate, Permission::Operate),
+    ];
+
+    let mut bits = 0;
+    for (is_set, permission) in flags {
+        if is_set {
+            bits |= permission as u8;
+        }
+    }
+    bits
+}
+
+fn to_wire_grant(grant: &Grant) -> KeyGrant {
+    KeyGrant {
         pattern: grant.pattern.clone(),
         send: grant.permissions & Permission::Send as u8 != 0,
         receive: grant.permissions & Permission::Receive as u8 != 0,
@@ -261,10 +262,13 @@ fn to_wire_key(pair: &KeyPair) -> Key {
         read: grant.permissions & Permission::Read as u8 != 0,
         subscribe: grant.permissions & Permission::Subscribe as u8 != 0,
         operate: grant.permissions & Permission::Operate as u8 != 0,
-    };
+    }
+}
+
+fn to_wire_key(pair: &KeyPair) -> Key {
     Key {
         id: pair.id.clone(),
-        grants: pair.grants.iter().map(grant).collect(),
+        grants: pair.grants.iter().map(to_wire_grant).collect(),
         created_ms: pair.created.0,
         rotated_ms: pair.rotated.0,
         name: pair.name.clone(),

@@ -13,24 +13,27 @@ use tercet_replica::ExportPart;
 use tercet_replica::limits::MAX_WRITE_PAUSE;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::state::QueueService;
 
+/// Streams the files of one shard from this node's replica, or only their hash.
 pub(in crate::service) async fn backup(
     service: &QueueService,
     call: BackupRequest,
 ) -> ServiceResult<BoxStream<'static, ServiceResult<BackupPart>>> {
     check_request(&call).map_err(|reason| ServiceRefusal::FieldUnusable.because(reason))?;
     let BackupRequest { shard, index, known: known_chunks, hash_only, .. } = call;
-    let (id, replica) = (ShardId(shard), service.node().replica());
     // On the wire, index 0 means that any log index will do.
-    let at_index = (index > 0).then_some(index);
+    let at_index = if index == 0 { None } else { Some(index) };
+
+    let id = ShardId(shard);
+    let replica = service.node().replica();
     let parts = if hash_only {
         replica.export_hash(id, at_index)
     } else {
         replica.export(id, at_index, known_chunks)
     };
+
     let parts = ReceiverStream::new(parts.map_err(ServiceError::not_applied)?);
     Ok(parts.map(|part| part.map(to_wire_part).map_err(ServiceError::not_applied)).boxed())
 }
@@ -40,8 +43,11 @@ pub(in crate::service) async fn pause_writes(
     call: PauseWritesRequest,
 ) -> ServiceResult<PauseWritesReply> {
     let max_pause = Duration::from_millis(call.timeout_ms);
-    let reason = format!("timeout_ms may be at most {}", MAX_WRITE_PAUSE.as_millis());
-    ensure_honoured(max_pause <= MAX_WRITE_PAUSE, &reason)?;
+    if max_pause > MAX_WRITE_PAUSE {
+        let reason = format!("timeout_ms may be at most {}", MAX_WRITE_PAUSE.as_millis());
+        return Err(ServiceRefusal::FieldUnusable.because(reason));
+    }
+
     let last_index = service.node().replica().pause_writes(ShardId(call.shard), max_pause).await;
     Ok(PauseWritesReply { index: last_index.map_err(ServiceError::not_applied)? })
 }

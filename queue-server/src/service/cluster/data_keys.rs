@@ -1,7 +1,7 @@
-//! Keeps the data keys of a node in step with the directory, and rotates them.
+//! Keeps the data keys of a node in sync with the directory, and rotates them.
 //!
 //! Each node also has the wrapped keys in a file. So it can read its messages before the directory has a
-//! leader, and gives a key back to a directory that was recovered from a replica without it.
+//! leader. And if the directory was recovered from a replica that lacks a key, the node can restore that key.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::sns::Signer;
 
 /// The file in the data directory. Each line has the id of a key, a space, and the wrapped key.
 const FILE: &str = "data-keys";
-/// A new key seals only after this time, in which all nodes learn it.
+/// A new key is used for sealing only after this time, in which all nodes learn it.
 const ACTIVATION_DELAY: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -43,7 +43,7 @@ pub(crate) struct WrongClusterKey;
 pub(crate) struct DataKeyKeeper {
     node: Arc<Node>,
     file: PathBuf,
-    /// The revision of the directory's keys with which this node is in step.
+    /// The revision of the directory's keys that this node has adopted last.
     revision: Option<u64>,
     /// Whether the file has keys that this node could not unwrap.
     has_foreign_file: bool,
@@ -55,11 +55,13 @@ impl DataKeyKeeper {
         let file = data.join(FILE);
         let text = read_file(&file).ok().flatten().unwrap_or_default();
         let saved: Vec<WrappedKey> = text.lines().filter_map(parse_line).collect();
-        // After a rotation that this node has missed, only the directory has them under its cluster key.
+
+        // If this node has missed a rotation of the cluster key, it can unwrap only the directory's copies.
         let has_foreign_file = !node.data_keys.learn(&saved);
-        if let Some(newest) = saved.last().filter(|_| !has_foreign_file) {
+        if !has_foreign_file && let Some(newest) = saved.last() {
             node.data_keys.activate(newest.id);
         }
+
         Self { node, file, revision: None, has_foreign_file }
     }
 
@@ -71,6 +73,7 @@ impl DataKeyKeeper {
                 None => sleep(RETRY_PAUSE).await,
             }
         };
+
         let mut applied = directory.applied_index();
         let mut wants_signer = self.node.notifier.keys.is_wanted();
         loop {
@@ -105,6 +108,7 @@ impl DataKeyKeeper {
         let read =
             directory.read_via_leader(DIRECTORY_TIMEOUT, |it| it.machine.data_keys().clone());
         let mut stored = read.await?;
+
         if stored.signing_key.is_none()
             && let Some(data_key) = stored.keys.last()
         {
@@ -115,6 +119,8 @@ impl DataKeyKeeper {
         Ok(())
     }
 
+    /// Learns the directory's keys, and gives it those that it lacks. The outer error is temporary, and the
+    /// inner one is fatal.
     async fn synchronize(
         &mut self,
         directory: &RaftGroup<DirectoryMachine>,
@@ -122,10 +128,11 @@ impl DataKeyKeeper {
         if Some(directory.with_machine(|it| it.data_keys().revision)?) == self.revision {
             return Ok(Ok(()));
         }
+
         let keys = &self.node.data_keys;
         let mut stored = directory.with_machine(|it| it.data_keys().clone())?;
         if !keys.learn(&stored.keys) || !missing_keys(keys, &stored).is_empty() {
-            // This replica may only be behind.
+            // This node's replica may only be behind, so ask the leader.
             let read =
                 directory.read_via_leader(DIRECTORY_TIMEOUT, |it| it.machine.data_keys().clone());
             stored = read.await?;
@@ -134,6 +141,7 @@ impl DataKeyKeeper {
                 return Ok(Err(WrongClusterKey));
             }
         }
+
         let missing = missing_keys(keys, &stored);
         if !missing.is_empty() {
             stored.keys.extend(missing);
@@ -142,6 +150,7 @@ impl DataKeyKeeper {
             directory.propose_via_leader(RequestId::NONE, &command, DIRECTORY_TIMEOUT).await?;
             return Ok(Ok(()));
         }
+
         self.adopt(&stored);
         Ok(Ok(()))
     }
@@ -149,8 +158,8 @@ impl DataKeyKeeper {
     /// Saves the keys, and seals with the newest.
     fn adopt(&mut self, stored: &WrappedKeys) {
         self.revision = Some(stored.revision);
-        let line = |it: &WrappedKey| format!("{} {}\n", it.id, it.key.ciphertext());
-        let text: String = stored.keys.iter().map(line).collect();
+
+        let text: String = stored.keys.iter().map(format_line).collect();
         if read_file(&self.file).ok().flatten().as_ref() != Some(&text)
             && let Err(error) = replace_file(&self.file, &text)
         {
@@ -186,6 +195,10 @@ async fn new_signing_key(node: &Node, data_key: &WrappedKey) -> ServiceResult<En
     sealed.ok_or_else(|| ServiceError::not_applied("cannot generate a signing key"))
 }
 
+fn format_line(WrappedKey { id, key }: &WrappedKey) -> String {
+    format!("{id} {}\n", key.ciphertext())
+}
+
 fn parse_line(line: &str) -> Option<WrappedKey> {
     let (id, key) = line.split_once(' ')?;
     Some(WrappedKey { id: id.parse().ok()?, key: EncryptedSecret::new(key.to_owned()) })
@@ -215,12 +228,14 @@ pub(in crate::service) async fn rotate_data_key(
     if !keys.learn(&stored.keys) {
         return Err(ServiceError::not_applied(WrongClusterKey));
     }
+
     let cluster_key = keys.cluster_keys().fingerprints().pop().unwrap_or_default();
     let changes_cluster_key =
         stored.keys.iter().any(|it| !it.key.ciphertext().starts_with(&cluster_key));
     if changes_cluster_key {
         check_all_nodes_have(service, &cluster_key).await?;
     }
+
     let wrapped = keys.wrap_all();
     for key in &mut stored.keys {
         if let Some(again) = wrapped.iter().find(|it| it.id == key.id) {
@@ -240,6 +255,7 @@ pub(in crate::service) async fn rotate_data_key(
         DirectoryReply::Done(result) => result?,
         other => return Err(unexpected_reply(&other)),
     }
+
     Ok(RotateDataKeyReply {
         data_keys,
         cluster_key,
@@ -248,7 +264,8 @@ pub(in crate::service) async fn rotate_data_key(
     })
 }
 
-/// A node without the cluster key would stop. Refuses: `ClusterKeyMissing`.
+/// Checks that every node has a cluster key, because one without it would stop. Refuses:
+/// `ClusterKeyMissing`.
 async fn check_all_nodes_have(service: &QueueService, fingerprint: &str) -> ServiceResult<()> {
     for (peer, status) in statuses(service, DIRECTORY_TIMEOUT).await {
         let problem = match status {

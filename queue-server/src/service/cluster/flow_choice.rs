@@ -1,4 +1,5 @@
-//! Whoever takes a permission away must say what happens to the outbound flows that were made with it.
+//! An operator who takes a permission away must choose what happens to the outbound flows that were made
+//! with it: they are kept, or paused.
 
 use tercet_proto::admin::v1::FlowChoice;
 use tercet_proto::queue::v1::{ChangeFlowsRequest, Flow, FlowChange};
@@ -10,7 +11,7 @@ use crate::service::flows::changes::change_flows;
 use crate::service::flows::list::{running_outbound_flows, source_name};
 use crate::service::state::QueueService;
 
-/// The error travels in a header, so it names only so many flows.
+/// The error travels in a header, so it names at most this many flows.
 const MAX_NAMED_FLOWS: usize = 8;
 
 /// Whether a key pair has the permissions with which a flow is made.
@@ -28,7 +29,7 @@ pub(super) async fn apply_choice(
     choice: FlowChoice,
     is_affected: impl Fn(&Flow) -> bool,
 ) -> ServiceResult<()> {
-    // This needs no shard, so access can be ended while one is down.
+    // Keeping them needs no shard, so access can be revoked while one is down.
     if choice == FlowChoice::Keep {
         return Ok(());
     }

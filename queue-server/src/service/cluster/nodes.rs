@@ -1,38 +1,36 @@
 //! The operators' calls about nodes and shards. They report status, transfer leadership and
 //! change the members of a shard.
 //!
-//! An outbox
-//! backlog consists of the records that one shard has yet to deliver to another.
+//! An outbox backlog consists of the records that one shard has yet to deliver to another.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tercet_admin::health::UNREACHABLE;
+use tercet_admin::health::Unreachable;
 use tercet_admin::placement::Placement;
 use tercet_machine::ShardId;
 use tercet_proto::admin::v1::*;
 use tercet_proto::outcome::Hint;
+use tercet_proto::queue::v1::{OpenSessionReply, OpenSessionRequest};
 use tercet_queue_core::QueueMachine;
 use tercet_queue_core::limits::MAX_QUEUE_SHARDS;
-use tercet_queue_directory::DirectoryMachine;
+use tercet_queue_directory::{DirectoryMachine, Permission};
 use tercet_replica::{
     AcceptedTime, EmptyShard, Leader, MemberChange, MemberError, RaftGroup, ShardError,
 };
 use tokio::time::timeout;
 
+use crate::node::DownNode;
 use crate::service::Caller;
 use crate::service::access::permissions::ALL;
 use crate::service::cluster::overview;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
-use crate::service::leader::forwarding::at_leader_of;
-use crate::service::leader::forwarding::{LEADER_TIMEOUT, in_shard};
+use crate::service::leader::forwarding::{LEADER_TIMEOUT, at_leader_of, in_shard};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::parts::peer_calls::{NODE_STATUS, call_node};
 use crate::service::state::QueueService;
-use tercet_proto::queue::v1::{OpenSessionReply, OpenSessionRequest};
-use tercet_queue_directory::Permission;
 
 /// Where the replicas are, according to the nodes that respond.
 #[derive(Default)]
@@ -49,14 +47,12 @@ pub(in crate::service) fn status(service: &QueueService) -> ServiceResult<Status
     if node.replicas().is_none() {
         return Err(ServiceError::not_applied("the node is still opening its shards"));
     }
-    let kind = |shard| match shard {
-        ShardId::DIRECTORY => ShardKind::Directory,
-        _ => ShardKind::Queue,
-    };
+
     let identity = &node.tls_listeners().identity;
     let is_full = node.directory().map(|shard| shard.with_machine(DirectoryMachine::is_full));
+
     Ok(StatusReply {
-        node_replacement: node.replacement_status(),
+        pending_replacements: node.replacement_status().iter().map(pending_replacement).collect(),
         public_addresses: node.address_probes.results(),
         issuer_warnings: node.issuer_warnings.read().clone(),
         reached_limits: service.reached_limits().list(),
@@ -64,24 +60,46 @@ pub(in crate::service) fn status(service: &QueueService) -> ServiceResult<Status
         backup: node.backup_scheduler.get().map(tercet_backup::Scheduler::status),
         backup_keys: node.backup_keys.fingerprints(),
         cluster_keys: node.data_keys.cluster_keys().fingerprints(),
-        ..tercet_monitoring::node_status(node.replica(), identity, |node| node.to_string(), kind)
+        ..tercet_monitoring::node_status(
+            node.replica(),
+            identity,
+            |node| node.to_string(),
+            shard_kind,
+        )
     })
+}
+
+fn pending_replacement(down: &DownNode) -> PendingReplacement {
+    let text = format!(
+        "node {} has been down for at least {} s and is replaced after {} s",
+        down.node,
+        down.downtime.as_secs(),
+        down.replace_after.as_secs()
+    );
+    PendingReplacement { node: down.node.to_string(), text }
+}
+
+const fn shard_kind(shard: ShardId) -> ShardKind {
+    match shard {
+        ShardId::DIRECTORY => ShardKind::Directory,
+        _ => ShardKind::Queue,
+    }
 }
 
 /// The status of every node of the cluster, or why there is none.
 pub(crate) async fn statuses(
     service: &QueueService,
     time_limit: Duration,
-) -> Vec<(Leader, Result<StatusReply, String>)> {
-    join_all(service.node().replica().nodes().into_iter().map(|(node, address)| async move {
+) -> Vec<(Leader, Result<StatusReply, Unreachable>)> {
+    let calls = service.node().replica().nodes().into_iter().map(|(node, address)| async move {
         let peer = Leader { node, address };
         let status = status_of(service, &peer, time_limit).await.map_err(|error| {
             tracing::debug!(node, %error, "a node does not report its status");
-            UNREACHABLE.to_owned()
+            Unreachable
         });
         (peer, status)
-    }))
-    .await
+    });
+    join_all(calls).await
 }
 
 /// Asks every node for its replicas.
@@ -89,21 +107,32 @@ pub(crate) async fn cluster_placement(
     service: &QueueService,
     time_limit: Duration,
 ) -> ClusterPlacement {
-    let answers = statuses(service, time_limit).await.into_iter();
-    let (responding, statuses): (_, Vec<_>) =
-        answers.filter_map(|(peer, status)| Some((peer.node, status.ok()?))).unzip();
-    let (directory, queues) =
-        (Placement::of_directory(&statuses), Placement::from_statuses(&statuses));
-    ClusterPlacement { responding, directory, queues }
+    let mut responding = BTreeSet::new();
+    let mut replies = Vec::new();
+    for (peer, status) in statuses(service, time_limit).await {
+        if let Ok(status) = status {
+            responding.insert(peer.node);
+            replies.push(status);
+        }
+    }
+
+    ClusterPlacement {
+        responding,
+        directory: Placement::of_directory(&replies),
+        queues: Placement::from_statuses(&replies),
+    }
 }
 
 pub(in crate::service) async fn transfer_leader(
     service: &QueueService,
     call: TransferLeaderRequest,
 ) -> ServiceResult<TransferLeaderReply> {
-    let to = Some(call.to.as_str()).filter(|to| !to.is_empty()).map(parse_node_id).transpose()?;
-    let (shard, replica) = (ShardId(call.shard), service.node().replica());
+    let to = if call.to.is_empty() { None } else { Some(parse_node_id(&call.to)?) };
+    let shard = ShardId(call.shard);
+
+    let replica = service.node().replica();
     replica.transfer_leader(shard, to).await.map_err(ServiceError::not_applied)?;
+
     let status = replica.status().into_iter().find(|status| status.shard == shard);
     let leader = status.and_then(|status| status.leader);
     Ok(TransferLeaderReply { leader: leader.map_or_else(String::new, |id| id.to_string()) })
@@ -119,15 +148,18 @@ pub(in crate::service) async fn state_hash(
         let local_shards = local_shards.filter(|status| !status.is_non_member);
         shards = local_shards.map(|status| status.shard.0).collect();
     }
-    let node = Arc::clone(service.node());
+
     // Hashing reads every row, which would delay other calls on this thread.
-    let hashes = tercet_runtime::run_blocking(move || {
-        let hash = |shard: u32| {
+    let node = Arc::clone(service.node());
+    let hashes = tercet_runtime::run_blocking(move || -> Result<Vec<ShardHash>, ShardError> {
+        let mut hashes = Vec::with_capacity(shards.len());
+        for shard in shards {
             let (index, hash) = node.replica().state_hash(ShardId(shard))?;
-            Ok(ShardHash { shard, index, hash })
-        };
-        shards.into_iter().map(hash).collect::<Result<Vec<_>, ShardError>>()
+            hashes.push(ShardHash { shard, index, hash });
+        }
+        Ok(hashes)
     });
+
     let hashes = hashes.await.map_err(ServiceError::unknown)?;
     let hashes = hashes.map_err(|reason| ServiceRefusal::ShardNotFound.because(reason))?;
     Ok(StateHashReply { hashes })
@@ -155,12 +187,9 @@ pub(in crate::service) async fn queue_overview(
     service: &QueueService,
     _: QueuesRequest,
 ) -> ServiceResult<QueuesReply> {
-    let mut queues: Vec<_> = service
-        .node()
-        .shards()
-        .iter()
-        .flat_map(|shard| overview::queues(service.node(), shard))
-        .collect();
+    let node = service.node();
+    let mut queues: Vec<_> =
+        node.shards().iter().flat_map(|shard| overview::queues(node, shard)).collect();
     queues.sort_by(|a, b| a.queue.cmp(&b.queue));
     Ok(QueuesReply { queues })
 }
@@ -179,20 +208,33 @@ pub(crate) async fn overview(
     service: &QueueService,
     time_limit: Duration,
 ) -> (Vec<QueueOverview>, Vec<OutboxBacklog>) {
-    let reads = service.node().shard_ids().into_iter().map(|id| async move {
-        let queues = timeout(time_limit, at_leader_of(service, id, &QueuesRequest {})).await;
-        let queues = queues.ok().and_then(Result::ok).map(|reply| reply.queues);
-        let outbox_call = OutboxStatusRequest {};
-        let backlogs = timeout(time_limit, at_leader_of(service, id, &outbox_call)).await;
-        let backlogs = backlogs.ok().and_then(Result::ok).map(|reply| reply.pairs);
-        let local = service.node().shard(id);
-        let queues =
-            queues.or_else(|| local.as_ref().map(|shard| overview::queues(service.node(), shard)));
-        let backlogs = backlogs.or_else(|| local.as_ref().map(outbox_backlogs));
-        (queues.unwrap_or_default(), backlogs.unwrap_or_default())
-    });
+    let shards = service.node().shard_ids();
+    let reads = shards.into_iter().map(|id| shard_overview(service, id, time_limit));
+
     let (queues, backlogs): (Vec<_>, Vec<_>) = join_all(reads).await.into_iter().unzip();
     (queues.concat(), backlogs.concat())
+}
+
+async fn shard_overview(
+    service: &QueueService,
+    id: ShardId,
+    time_limit: Duration,
+) -> (Vec<QueueOverview>, Vec<OutboxBacklog>) {
+    let queues = timeout(time_limit, at_leader_of(service, id, &QueuesRequest {})).await;
+    let backlogs = timeout(time_limit, at_leader_of(service, id, &OutboxStatusRequest {})).await;
+
+    let replica = service.node().shard(id);
+    let queues = match (queues, &replica) {
+        (Ok(Ok(reply)), _) => reply.queues,
+        (_, Some(replica)) => overview::queues(service.node(), replica),
+        (_, None) => Vec::new(),
+    };
+    let backlogs = match (backlogs, &replica) {
+        (Ok(Ok(reply)), _) => reply.pairs,
+        (_, Some(replica)) => outbox_backlogs(replica),
+        (_, None) => Vec::new(),
+    };
+    (queues, backlogs)
 }
 
 pub(in crate::service) async fn add_member(
@@ -208,8 +250,7 @@ pub(in crate::service) async fn add_member_in(
     leader: ShardLeader<'_>,
     call: AddMemberRequest,
 ) -> ServiceResult<AddMemberReply> {
-    let service = leader.service;
-    add_member(service, call).await
+    add_member(leader.service, call).await
 }
 
 pub(in crate::service) async fn promote_member(
@@ -225,8 +266,7 @@ pub(in crate::service) async fn promote_member_in(
     leader: ShardLeader<'_>,
     call: PromoteMemberRequest,
 ) -> ServiceResult<PromoteMemberReply> {
-    let service = leader.service;
-    promote_member(service, call).await
+    promote_member(leader.service, call).await
 }
 
 pub(in crate::service) async fn remove_member(
@@ -242,8 +282,7 @@ pub(in crate::service) async fn remove_member_in(
     leader: ShardLeader<'_>,
     call: RemoveMemberRequest,
 ) -> ServiceResult<RemoveMemberReply> {
-    let service = leader.service;
-    remove_member(service, call).await
+    remove_member(leader.service, call).await
 }
 
 /// Changes the members of a shard that this node leads. Errors: `NotLeader`.
@@ -252,8 +291,8 @@ async fn change_member_locally(
     shard: u32,
     change: MemberChange,
 ) -> ServiceResult<()> {
-    let (shard, replica) = (ShardId(shard), service.node().replica());
-    let changed = replica.change_member(shard, change).await;
+    let shard = ShardId(shard);
+    let changed = service.node().replica().change_member(shard, change).await;
     changed.map_err(|error| member_error(service, shard, &error))
 }
 
@@ -268,6 +307,7 @@ pub(crate) async fn change_member(
     if shard == ShardId::DIRECTORY {
         return change_member_locally(service, id, change).await;
     }
+
     match change {
         MemberChange::Add { node, address } => {
             let call = AddMemberRequest { shard: id, node: node.to_string(), grpc: address };
@@ -293,12 +333,14 @@ pub(in crate::service) async fn add_shard(
     service: &QueueService,
     call: AddShardRequest,
 ) -> ServiceResult<AddShardReply> {
+    let shard = ShardId(call.shard);
     let members = call.nodes.iter().map(|node| parse_node_id(node));
-    let (shard, members) = (ShardId(call.shard), members.collect::<Result<Vec<_>, _>>()?);
+    let members = members.collect::<Result<Vec<_>, _>>()?;
     if shard.0 > MAX_QUEUE_SHARDS {
         let text = format!("a cluster has at most {MAX_QUEUE_SHARDS} shards");
         return Err(ServiceRefusal::MembershipChangeRefused.because(text));
     }
+
     let added = service.node().replica().add_shards(shard, &members).await;
     added.map_err(|error| member_error(service, shard, &error))?;
     Ok(AddShardReply {})
@@ -333,23 +375,29 @@ pub(in crate::service) async fn recover_shard(
     service: &QueueService,
     call: RecoverShardRequest,
 ) -> ServiceResult<RecoverShardReply> {
-    let (shard, lost) = (ShardId(call.shard), parse_node_ids(&call.lost)?);
+    let shard = ShardId(call.shard);
+    let lost = parse_node_ids(&call.lost)?;
     let if_empty = if call.abandon { EmptyShard::Abandon } else { EmptyShard::Refuse };
+
     let recovered = service.node().replica().recover_shard(shard, lost, if_empty).await;
     recovered.map_err(|error| member_error(service, shard, &error))?;
     Ok(RecoverShardReply {})
 }
 
-pub(in crate::service) async fn release(
+/// Activates a shard that is suspended after a restore, and reports the work that has become due meanwhile.
+/// The public name of this is `ReleaseShard`.
+pub(in crate::service) async fn activate_shard(
     service: &QueueService,
     call: ReleaseShardRequest,
 ) -> ServiceResult<ReleaseShardReply> {
-    let (shard, node) = (ShardId(call.shard), Arc::clone(service.node()));
-    let waiting = tercet_runtime::run_blocking(move || node.replica().describe_release(shard));
+    let shard = ShardId(call.shard);
+    let node = Arc::clone(service.node());
+    let waiting = tercet_runtime::run_blocking(move || node.replica().describe_activation(shard));
     let waiting = waiting.await.map_err(ServiceError::not_applied)?;
     let waiting = waiting.map_err(ServiceError::not_applied)?;
+
     if !call.dry_run {
-        service.node().replica().release(shard).await.map_err(ServiceError::unknown)?;
+        service.node().replica().activate(shard).await.map_err(ServiceError::unknown)?;
     }
     Ok(ReleaseShardReply { waiting })
 }
@@ -359,7 +407,6 @@ fn parse_node_ids(texts: &[String]) -> ServiceResult<BTreeSet<u64>> {
 }
 
 fn member_error(service: &QueueService, shard: ShardId, error: &MemberError) -> ServiceError {
-    let hint = Hint::default();
     match error {
         MemberError::NotLeader => {
             ServiceError::NotLeader { leader: service.node().replica().leader_address(shard) }
@@ -369,7 +416,7 @@ fn member_error(service: &QueueService, shard: ShardId, error: &MemberError) -> 
         | MemberError::NoMajority { .. }
         | MemberError::UnknownRelease { .. }
         | MemberError::StaleReplica { .. } => {
-            ServiceError::NotApplied { text: error.to_string(), hint }
+            ServiceError::NotApplied { text: error.to_string(), hint: Hint::default() }
         }
         MemberError::Unknown(_) => ServiceError::unknown(error),
         _ => ServiceRefusal::MembershipChangeRefused.because(error),
@@ -377,11 +424,13 @@ fn member_error(service: &QueueService, shard: ShardId, error: &MemberError) -> 
 }
 
 fn parse_node_id(text: &str) -> ServiceResult<u64> {
-    let id = text.parse().ok().filter(|id| *id > 0);
-    id.ok_or_else(|| {
-        ServiceRefusal::MembershipChangeRefused
-            .because(format!("invalid node id {text:?}: expected a number from 1"))
-    })
+    match text.parse() {
+        Ok(id) if id > 0 => Ok(id),
+        _ => {
+            let reason = format!("invalid node id {text:?}: expected a number from 1");
+            Err(ServiceRefusal::MembershipChangeRefused.because(reason))
+        }
+    }
 }
 
 fn outbox_backlogs(shard: &RaftGroup<QueueMachine>) -> Vec<OutboxBacklog> {
@@ -397,24 +446,29 @@ fn outbox_backlogs(shard: &RaftGroup<QueueMachine>) -> Vec<OutboxBacklog> {
     backlogs.collect()
 }
 
-/// Any key pair may read the status, but the blocked messages name queues and topics.
+/// The status as `caller` may see it. Any key pair may read the status, but the names of queues, topics and
+/// backup targets are shown only to those that may read everything.
 pub(in crate::service) fn status_for(
     service: &QueueService,
     caller: &Caller,
 ) -> ServiceResult<StatusReply> {
     let mut reply = status(service)?;
-    if !caller.may(Permission::Read, ALL) {
-        reply.issuer_warnings.clear();
-        if let Some(backup) = &mut reply.backup {
-            backup.target.clear();
-            // The reasons name the target.
-            for error in [&mut backup.error, &mut backup.expiry_error] {
-                if !error.is_empty() {
-                    "the reason is shown to key pairs that may read *".clone_into(error);
-                }
+    if caller.may(Permission::Read, ALL) {
+        return Ok(reply);
+    }
+
+    reply.issuer_warnings.clear();
+    if let Some(backup) = &mut reply.backup {
+        backup.target.clear();
+        // The reasons name the target.
+        for error in [&mut backup.error, &mut backup.expiry_error] {
+            if !error.is_empty() {
+                "the reason is shown to key pairs that may read *".clone_into(error);
             }
         }
-        reply.reached_limits.iter_mut().for_each(|limit| limit.names.clear());
+    }
+    for limit in &mut reply.reached_limits {
+        limit.names.clear();
     }
     Ok(reply)
 }

@@ -6,12 +6,61 @@ use tercet_machine::TimestampMs;
 use tercet_proto::controls::{DELIVER_AT, PRIORITY, UNIQUE_KEY, UNIQUE_MODE};
 use tercet_proto::ids::message_uuid;
 use tercet_proto::queue::v1::{self as wire, WaitReason};
-use tercet_queue_core::limits::{MAX_DEDUP_ID_BYTES, MAX_PRIORITY};
-use tercet_queue_core::{MessageId, Rate, ReachedLimit, TenantLimits, UniqueMode, Wait};
+use tercet_queue_core::limits::{
+    MAX_DEDUP_ID_BYTES, MAX_FIRST_CHECK_S, MAX_PRIORITY, MIN_FIRST_CHECK_S,
+};
+use tercet_queue_core::{MessageId, Rate, ReachedLimit, Refusal, TenantLimits, UniqueMode, Wait};
 
-/// Why an attribute `tercet.*` cannot be honoured.
-#[derive(Debug)]
-pub(crate) struct InvalidControl(pub(crate) String);
+/// The prefix of the message attributes that control delivery.
+const RESERVED_PREFIX: &str = "tercet.";
+
+/// Why a control of a message, or an override of a queue, cannot be honoured.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InvalidControl {
+    #[error("the attribute {name:.60} cannot be \"{value:.60}\": {reason}")]
+    Attribute { name: String, value: String, reason: InvalidValue },
+    #[error("the attribute {UNIQUE_MODE} needs {UNIQUE_KEY}")]
+    ModeWithoutKey,
+    #[error("priority differs from the attribute tercet.priority")]
+    ConflictingPriorities,
+    #[error(
+        "a half message cannot have a dedup_id or a unique key: after a rollback, the messages that \
+         were dropped as its duplicates would be lost; use an idempotency_key"
+    )]
+    DeduplicatedHalfMessage,
+    #[error(
+        "first_check_s is {0}; give {MIN_FIRST_CHECK_S} to {MAX_FIRST_CHECK_S}, and only for a half message"
+    )]
+    FirstCheck(u32),
+    #[error("\"{name:.60}\" cannot be overridden; give {}", known.join(", "))]
+    UnknownOverride { name: String, known: Vec<&'static str> },
+    #[error("{0} cannot be overridden")]
+    NotOverridable(&'static str),
+    /// The value of an override does not parse.
+    #[error("{0}")]
+    OverrideMalformed(Box<dyn std::error::Error + Send + Sync>),
+    #[error("{0}")]
+    OverrideRefused(Refusal),
+}
+
+/// What is wrong with an attribute `tercet.*`.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(crate) enum InvalidValue {
+    #[error("it would break the order of FIFO")]
+    BreaksOrder,
+    #[error("give a number from 0 to 9")]
+    Priority,
+    #[error("give a time with its offset, such as 2030-01-31T09:00:00Z")]
+    Time,
+    #[error("give a text of 1 to 128 bytes")]
+    UniqueKey,
+    #[error("give until-delivered, until-deleted or replace")]
+    UniqueMode,
+    #[error(
+        "only tercet.priority, tercet.deliver-at, tercet.unique-key and tercet.unique-mode exist"
+    )]
+    UnknownName,
+}
 
 pub(super) const fn rate(wire: wire::Rate) -> Rate {
     Rate { count: wire.count, period_s: if wire.count == 0 { 0 } else { wire.period_s } }
@@ -42,40 +91,38 @@ pub(crate) struct MessageControls {
 }
 
 impl MessageControls {
-    /// `is_fifo` is whether the message is for a FIFO queue or topic.
+    /// Reads the attributes of a message. `is_fifo` is whether it is for a FIFO queue or topic.
     pub(crate) fn parse(
         attributes: &[wire::MessageAttribute],
         is_fifo: bool,
     ) -> Result<Self, InvalidControl> {
         let mut controls = Self::default();
-        // Other cases are reserved too, so that they are refused and not ignored.
-        let is_reserved =
-            |name: &str| name.get(..7).is_some_and(|it| it.eq_ignore_ascii_case("tercet."));
         for attribute in attributes.iter().filter(|it| is_reserved(&it.name)) {
-            let (name, text) = (attribute.name.as_str(), str::from_utf8(&attribute.value));
-            let text = text.unwrap_or_default();
-            controls.set(name, text, is_fifo).map_err(|reason| {
-                let text = format!("the attribute {name:.60} cannot be \"{text:.60}\": {reason}");
-                InvalidControl(text)
-            })?;
+            let value = str::from_utf8(&attribute.value).unwrap_or_default();
+            if let Err(reason) = controls.set(&attribute.name, value, is_fifo) {
+                return Err(InvalidControl::Attribute {
+                    name: attribute.name.clone(),
+                    value: value.to_owned(),
+                    reason,
+                });
+            }
         }
+
         if controls.unique_mode.is_some() && controls.unique_key.is_empty() {
-            return Err(InvalidControl(format!("the attribute {UNIQUE_MODE} needs {UNIQUE_KEY}")));
+            return Err(InvalidControl::ModeWithoutKey);
         }
         Ok(controls)
     }
 
-    fn set(&mut self, name: &str, text: &str, is_fifo: bool) -> Result<(), &'static str> {
+    fn set(&mut self, name: &str, text: &str, is_fifo: bool) -> Result<(), InvalidValue> {
         match name {
-            PRIORITY | DELIVER_AT if is_fifo => return Err("it would break the order of FIFO"),
-            PRIORITY => {
-                let priority = text.parse().ok().filter(|priority| *priority <= MAX_PRIORITY);
-                self.priority = Some(priority.ok_or("give a number from 0 to 9")?);
-            }
+            PRIORITY | DELIVER_AT if is_fifo => return Err(InvalidValue::BreaksOrder),
+            PRIORITY => match text.parse() {
+                Ok(priority) if priority <= MAX_PRIORITY => self.priority = Some(priority),
+                _ => return Err(InvalidValue::Priority),
+            },
             DELIVER_AT => {
-                let time = text.parse::<Timestamp>();
-                let time =
-                    time.map_err(|_| "give a time with its offset, such as 2030-01-31T09:00:00Z")?;
+                let time = text.parse::<Timestamp>().map_err(|_| InvalidValue::Time)?;
                 // Rounded up, so that it is never early. Any time in the past means now.
                 let ms = u128::try_from(time.as_nanosecond()).unwrap_or(0).div_ceil(1_000_000);
                 self.deliver_at = TimestampMs(u64::try_from(ms).unwrap_or(u64::MAX));
@@ -83,25 +130,28 @@ impl MessageControls {
             UNIQUE_KEY if (1..=MAX_DEDUP_ID_BYTES).contains(&text.len()) => {
                 text.clone_into(&mut self.unique_key);
             }
-            UNIQUE_KEY => return Err("give a text of 1 to 128 bytes"),
+            UNIQUE_KEY => return Err(InvalidValue::UniqueKey),
             UNIQUE_MODE => {
                 self.unique_mode = Some(match text {
                     "until-delivered" => UniqueMode::UntilDelivered,
                     "until-deleted" => UniqueMode::UntilDeleted,
                     "replace" => UniqueMode::Replace,
-                    _ => return Err("give until-delivered, until-deleted or replace"),
+                    _ => return Err(InvalidValue::UniqueMode),
                 });
             }
-            _ => {
-                return Err("only tercet.priority, tercet.deliver-at, tercet.unique-key and \
-                            tercet.unique-mode exist");
-            }
+            _ => return Err(InvalidValue::UnknownName),
         }
         Ok(())
     }
 }
 
-/// Describes the messages of one queue.
+/// The prefix is reserved in any case of its letters, so that `Tercet.Priority` is refused and not ignored.
+fn is_reserved(name: &str) -> bool {
+    name.get(..RESERVED_PREFIX.len())
+        .is_some_and(|start| start.eq_ignore_ascii_case(RESERVED_PREFIX))
+}
+
+/// Describes why the messages of one queue wait.
 #[derive(Clone, Copy)]
 pub(crate) struct WaitTexts {
     pub(crate) cluster_id: u64,
@@ -115,49 +165,54 @@ impl WaitTexts {
     }
 
     pub(crate) fn describe(self, wait: Wait) -> wire::Wait {
-        let (mut behind, mut until_ms) = (String::new(), 0);
-        let mut until = |time: TimestampMs| {
-            until_ms = time.0;
-            let time =
-                i64::try_from(time.0).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-            format!("{:.0}", time.unwrap_or(Timestamp::MAX))
-        };
-        let mut at_limit = |subject: &str, limit| match limit {
-            ReachedLimit::Paused => (WaitReason::Paused, format!("{subject} is paused")),
-            ReachedLimit::InFlight(max) => {
-                (WaitReason::InFlightLimit, format!("{subject} is at its limit of {max} in flight"))
-            }
-            ReachedLimit::Rate(rate, time) => {
-                let (rate, time) = (wire_rate(rate), until(time));
-                (WaitReason::RateLimit, format!("{subject} is at its limit of {rate} until {time}"))
-            }
-        };
-        let (reason, text) = match wait {
+        match wait {
             Wait::InLine if self.has_consumers => {
-                (WaitReason::InLine, "in line for a consumer".into())
+                waiting(WaitReason::InLine, "in line for a consumer")
             }
-            Wait::InLine => (
+            Wait::InLine => waiting(
                 WaitReason::NoConsumer,
-                "no consumer has asked for messages in the last minute".into(),
+                "no consumer has asked for messages in the last minute",
             ),
             Wait::BehindInGroup(id, sent) => {
-                behind = self.message_id(id, sent);
-                (WaitReason::BehindInGroup, format!("behind message {behind} of its group"))
+                let behind = self.message_id(id, sent);
+                let text = format!("behind message {behind} of its group");
+                wire::Wait { behind, ..waiting(WaitReason::BehindInGroup, text) }
             }
-            Wait::BehindMigration => (
+            Wait::BehindMigration => waiting(
                 WaitReason::BehindInGroup,
-                "behind messages of its group that are being migrated".into(),
+                "behind messages of its group that are being migrated",
             ),
-            Wait::QueueLimit(limit) => at_limit("the queue", limit),
-            Wait::TenantLimit(limit) => at_limit("the tenant", limit),
-            Wait::Delayed(time) => (WaitReason::Delayed, format!("delayed until {}", until(time))),
-            Wait::Backoff(time) => {
-                (WaitReason::Backoff, format!("in backoff until {}", until(time)))
-            }
-            Wait::Moving => (WaitReason::Moving, "waiting for another queue to accept it".into()),
-            Wait::Uncommitted => (WaitReason::Uncommitted, "not committed by its producer".into()),
-        };
-        wire::Wait { reason: reason.into(), text, until_ms, behind }
+            Wait::QueueLimit(limit) => waiting_at_limit("the queue", limit),
+            Wait::TenantLimit(limit) => waiting_at_limit("the tenant", limit),
+            Wait::Delayed(time) => waiting_until(WaitReason::Delayed, "delayed", time),
+            Wait::Backoff(time) => waiting_until(WaitReason::Backoff, "in backoff", time),
+            Wait::Moving => waiting(WaitReason::Moving, "waiting for another queue to accept it"),
+            Wait::Uncommitted => waiting(WaitReason::Uncommitted, "not committed by its producer"),
+        }
+    }
+}
+
+fn waiting(reason: WaitReason, text: impl Into<String>) -> wire::Wait {
+    wire::Wait { reason: reason.into(), text: text.into(), until_ms: 0, behind: String::new() }
+}
+
+fn waiting_until(reason: WaitReason, state: &str, until: TimestampMs) -> wire::Wait {
+    let ms = i64::try_from(until.0).unwrap_or(i64::MAX);
+    let time = Timestamp::from_millisecond(ms).unwrap_or(Timestamp::MAX);
+    wire::Wait { until_ms: until.0, ..waiting(reason, format!("{state} until {time:.0}")) }
+}
+
+fn waiting_at_limit(subject: &str, limit: ReachedLimit) -> wire::Wait {
+    match limit {
+        ReachedLimit::Paused => waiting(WaitReason::Paused, format!("{subject} is paused")),
+        ReachedLimit::InFlight(max) => waiting(
+            WaitReason::InFlightLimit,
+            format!("{subject} is at its limit of {max} in flight"),
+        ),
+        ReachedLimit::Rate(rate, until) => {
+            let state = format!("{subject} is at its limit of {}", wire_rate(rate));
+            waiting_until(WaitReason::RateLimit, &state, until)
+        }
     }
 }
 

@@ -12,8 +12,8 @@ use tercet_queue_core::{
 use super::queue::blocked_text;
 
 fn header(filter: &wire::MessageFilter) -> Option<Header> {
-    let name = (!filter.header_name.is_empty()).then(|| filter.header_name.clone());
-    name.map(|name| Header { name, value: filter.header_value.clone() })
+    let name = optional_text(&filter.header_name)?;
+    Some(Header { name, value: filter.header_value.clone() })
 }
 
 fn attributes(filter: &wire::MessageFilter) -> Vec<Header> {
@@ -21,14 +21,17 @@ fn attributes(filter: &wire::MessageFilter) -> Vec<Header> {
     pairs.map(|(name, value)| Header { name, value }).collect()
 }
 
-/// On the wire, 0 means that no time is given.
-fn optional_time(ms: u64) -> Option<TimestampMs> {
-    (ms > 0).then_some(TimestampMs(ms))
+/// Protobuf cannot tell a missing field from one with the default value, such as 0. So that means "not given".
+fn optional<T: Default + PartialEq>(value: T) -> Option<T> {
+    if value == T::default() { None } else { Some(value) }
 }
 
-/// On the wire, an empty text means that none is given.
+fn optional_time(ms: u64) -> Option<TimestampMs> {
+    optional(ms).map(TimestampMs)
+}
+
 fn optional_text(text: &str) -> Option<String> {
-    (!text.is_empty()).then(|| text.to_owned())
+    optional(text).map(str::to_owned)
 }
 
 pub(crate) fn filter(wire: &wire::MessageFilter) -> SearchFilter {
@@ -42,7 +45,7 @@ pub(crate) fn filter(wire: &wire::MessageFilter) -> SearchFilter {
         min_failed: wire.min_times_failed,
         origin: optional_text(&wire.origin_queue),
         reason: None,
-        body_contains: (!wire.body_contains.is_empty()).then(|| wire.body_contains.clone()),
+        body_contains: optional(wire.body_contains.clone()),
         tenant: optional_text(&wire.tenant),
         group: optional_text(&wire.group),
         attributes: attributes(wire),
@@ -59,6 +62,7 @@ pub(crate) fn redrive_options(
     if !conditions.body_contains.is_empty() || conditions.arrived_from_ms > 0 {
         return Err(Refusal::FilterUnusable);
     }
+
     Ok(RedriveOptions {
         to,
         filter: RedriveFilter {
@@ -73,8 +77,8 @@ pub(crate) fn redrive_options(
             tenant: optional_text(&conditions.tenant),
             group: optional_text(&conditions.group),
         },
-        max_messages: (call.max_messages > 0).then_some(call.max_messages),
-        rate: (call.rate > 0).then_some(call.rate),
+        max_messages: optional(call.max_messages),
+        rate: optional(call.rate),
         is_dry_run: call.dry_run,
         id: call.id.clone(),
         fail_if_target_missing: call.fail_if_target_missing,
@@ -125,15 +129,18 @@ pub(crate) fn read_cursor(bytes: &Bytes) -> Result<Option<SearchCursor>, DecodeE
 
 /// Converts an event. A queue that no longer exists gets an empty name.
 pub(crate) fn event(machine: &QueueMachine, event: &QueueEvent) -> wire::MessageEvent {
-    let name = |queue: QueueId| machine.status(queue).map(|status| status.name).unwrap_or_default();
     wire::MessageEvent {
         at_ms: event.time.0,
         id: event.message.map_or(0, |message| message.0),
         kind: kind_name(event.kind).to_owned(),
         detail: event.detail,
-        queue: name(event.queue),
-        other_queue: event.other.map(name).unwrap_or_default(),
+        queue: queue_name(machine, event.queue),
+        other_queue: event.other.map(|other| queue_name(machine, other)).unwrap_or_default(),
     }
+}
+
+fn queue_name(machine: &QueueMachine, queue: QueueId) -> String {
+    machine.status(queue).map(|status| status.name).unwrap_or_default()
 }
 
 const fn kind_name(kind: EventKind) -> &'static str {
@@ -143,7 +150,7 @@ const fn kind_name(kind: EventKind) -> &'static str {
         EventKind::Visible => "visible",
         EventKind::Received => "received",
         EventKind::Extended => "extended",
-        EventKind::Released => "released",
+        EventKind::Nacked => "released",
         EventKind::Failed => "failed",
         EventKind::LeaseEnded => "lease-ended",
         EventKind::DeadLettered => "dead-lettered",

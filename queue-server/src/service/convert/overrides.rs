@@ -9,35 +9,39 @@ use tercet_queue_core::{AttributeChanges, Backoff, Control, Override};
 use super::controls::{InvalidControl, wire_rate};
 use super::queue::changes;
 
-/// Adds the change of one override, whose duration begins at `now`.
+/// Adds the change of one override, whose duration begins at `now`. An empty value removes the override.
 pub(crate) fn add_override_change(
     changes: &mut AttributeChanges,
     change: wire::Override,
     now: TimestampMs,
 ) -> Result<(), InvalidControl> {
     let wire::Override { tenant, name, value, duration_s, .. } = change;
-    let attribute =
-        overridable_attributes().find(|attribute| attribute.name == name).ok_or_else(|| {
-            let names: Vec<_> = overridable_attributes().map(|attribute| attribute.name).collect();
-            InvalidControl(format!(
-                "\"{name:.60}\" cannot be overridden; give {}",
-                names.join(", ")
-            ))
-        })?;
-    let until = (duration_s > 0).then(|| now.plus(u64::from(duration_s) * 1_000));
+    let Some(attribute) = overridable_attributes().find(|attribute| attribute.name == name) else {
+        let known = overridable_attributes().map(|attribute| attribute.name).collect();
+        return Err(InvalidControl::UnknownOverride { name, known });
+    };
+
+    let until = match duration_s {
+        0 => None,
+        seconds => Some(now.plus(u64::from(seconds) * 1_000)),
+    };
     let (list, text) = match value.as_str() {
         "" => (&mut changes.removed_overrides, attribute.default),
         text => (&mut changes.overrides, text),
     };
-    let control = parse_control(attribute, text).map_err(InvalidControl)?;
+    let control = parse_control(attribute, text)?;
     list.push(Override { tenant, control, until, since: now });
     Ok(())
 }
 
-fn parse_control(attribute: &Attribute, text: &str) -> Result<Control, String> {
+/// Parses `text` as if it set the attribute itself, and takes the one change that results.
+fn parse_control(attribute: &Attribute, text: &str) -> Result<Control, InvalidControl> {
     let mut attributes = wire::QueueAttributes::default();
-    attribute.set(&mut attributes, text)?;
-    let set = changes(&attributes).map_err(|refusal| refusal.to_string())?;
+    attribute
+        .set(&mut attributes, text)
+        .map_err(|cause| InvalidControl::OverrideMalformed(cause.into()))?;
+    let set = changes(&attributes).map_err(InvalidControl::OverrideRefused)?;
+
     let controls = [
         set.is_paused.map(Control::Paused),
         set.max_in_flight.map(Control::MaxInFlight),
@@ -48,7 +52,7 @@ fn parse_control(attribute: &Attribute, text: &str) -> Result<Control, String> {
         set.retention_s.map(Control::Retention),
     ];
     let control = controls.into_iter().flatten().next();
-    control.ok_or_else(|| format!("{} cannot be overridden", attribute.name))
+    control.ok_or(InvalidControl::NotOverridable(attribute.name))
 }
 
 pub(crate) fn wire_override(Override { tenant, control, until, .. }: &Override) -> wire::Override {
@@ -63,6 +67,7 @@ pub(crate) fn wire_override(Override { tenant, control, until, .. }: &Override) 
             ("backoff", wire::Backoff { min_ms, max_ms }.to_string())
         }
     };
+
     wire::Override {
         tenant: tenant.clone(),
         name: name.to_owned(),

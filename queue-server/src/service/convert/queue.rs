@@ -23,6 +23,11 @@ pub(crate) fn message_attribute(wire: wire::MessageAttribute) -> MessageAttribut
     MessageAttribute { name, data_type, value }
 }
 
+pub(crate) fn wire_message_attribute(attribute: MessageAttribute) -> wire::MessageAttribute {
+    let MessageAttribute { name, data_type, value } = attribute;
+    wire::MessageAttribute { name, data_type, value }
+}
+
 /// Sets the keys of `set`, and removes the keys of `remove`.
 pub(crate) fn metadata_changes(
     set: BTreeMap<String, String>,
@@ -38,29 +43,27 @@ pub(crate) fn stored_body(body: Bytes, attributes: Vec<wire::MessageAttribute>) 
     append_attributes(body, attributes.into_iter().map(message_attribute))
 }
 
-/// `is_fifo` is whether the message is for a FIFO queue.
+/// Checks and converts a message of a send. `is_fifo` is whether it is for a FIFO queue.
 pub(crate) fn new_message(
     message: wire::NewMessage,
     is_fifo: bool,
 ) -> Result<NewMessage, InvalidControl> {
     let MessageControls { priority, deliver_at, unique_key, unique_mode } =
         MessageControls::parse(&message.attributes, is_fifo)?;
-    let field = message.priority.map(|priority| u8::try_from(priority).unwrap_or(u8::MAX));
-    if field.zip(priority).is_some_and(|(field, attribute)| field != attribute) {
-        return Err(InvalidControl("priority differs from the attribute tercet.priority".into()));
+
+    let priority_field = message.priority.map(|priority| u8::try_from(priority).unwrap_or(u8::MAX));
+    if let (Some(field), Some(attribute)) = (priority_field, priority)
+        && field != attribute
+    {
+        return Err(InvalidControl::ConflictingPriorities);
     }
     if message.half && (!message.dedup_id.is_empty() || !unique_key.is_empty()) {
-        return Err(InvalidControl(
-            "a half message cannot have a dedup_id or a unique key: after a rollback, the messages that \
-             were dropped as its duplicates would be lost; use an idempotency_key".into(),
-        ));
+        return Err(InvalidControl::DeduplicatedHalfMessage);
     }
     if let Some(seconds) = message.first_check_s
-        && !(message.half && (MIN_FIRST_CHECK_S..=MAX_FIRST_CHECK_S).contains(&seconds))
+        && (!message.half || !(MIN_FIRST_CHECK_S..=MAX_FIRST_CHECK_S).contains(&seconds))
     {
-        return Err(InvalidControl(format!(
-            "first_check_s is {seconds}; give {MIN_FIRST_CHECK_S} to {MAX_FIRST_CHECK_S}, and only for a half message"
-        )));
+        return Err(InvalidControl::FirstCheck(seconds));
     }
 
     let headers = message.headers.into_iter().map(|(name, value)| Header { name, value });
@@ -70,7 +73,7 @@ pub(crate) fn new_message(
         attribute_bytes,
         delay_ms: message.delay_ms,
         headers: headers.collect(),
-        priority: field.or(priority).unwrap_or(PRIORITY_DEFAULT),
+        priority: priority_field.or(priority).unwrap_or(PRIORITY_DEFAULT),
         tenant: message.tenant,
         group: message.group,
         dedup_id: message.dedup_id,
@@ -99,11 +102,7 @@ pub(crate) fn stored_message(
     body: Bytes,
 ) -> wire::Message {
     let (body, attributes) = stored.split_body(body);
-    let convert = |MessageAttribute { name, data_type, value }| wire::MessageAttribute {
-        name,
-        data_type,
-        value,
-    };
+
     let origin = stored.origin.map(|origin| wire::Origin {
         queue: origin.name,
         queue_id: origin.queue.0,
@@ -129,6 +128,7 @@ pub(crate) fn stored_message(
         subscription: published.subscription,
         signature: wire_signature(published.signature).into(),
     });
+
     wire::Message {
         id: stored.id.0,
         message_id: String::new(),
@@ -146,7 +146,7 @@ pub(crate) fn stored_message(
         tenant: stored.tenant,
         group: stored.group,
         published: published.map(Box::new),
-        attributes: attributes.into_iter().map(convert).collect(),
+        attributes: attributes.into_iter().map(wire_message_attribute).collect(),
         dedup_id: stored.dedup_id,
         sequence: stored.sequence,
     }
@@ -165,12 +165,20 @@ pub(crate) fn delivered_message(
     }
 }
 
+/// Where a message was found.
+#[derive(Clone, Copy)]
+pub(crate) struct MessagePlace<'a> {
+    pub(crate) queue: &'a str,
+    pub(crate) state: MessageState,
+}
+
 /// A message that was read without being received. `peeked.until` is the end of the lease of a
 /// leased message, and the due time of a delayed or half (uncommitted) message.
 pub(crate) fn peeked_message(
     peeked: MessageView,
-    (queue, state): (&str, MessageState),
-    (texts, wait): (WaitTexts, Option<Wait>),
+    MessagePlace { queue, state }: MessagePlace<'_>,
+    texts: WaitTexts,
+    wait: Option<Wait>,
     body: Bytes,
 ) -> PeekedMessage {
     let arrived_ms = peeked.message.enqueued.0;
@@ -262,6 +270,7 @@ fn dead_letter_policy(wire: &wire::DeadLetterPolicy) -> Result<Option<DeadLetter
     if wire.queue.is_empty() {
         return Ok(None);
     }
+
     let count = match wire.count() {
         wire::DeadLetterCount::Received => DeadLetterCount::Received,
         wire::DeadLetterCount::Failed => DeadLetterCount::Failed,
@@ -270,12 +279,21 @@ fn dead_letter_policy(wire: &wire::DeadLetterPolicy) -> Result<Option<DeadLetter
             return Err(Refusal::DeadLetterLimitOutOfRange);
         }
     };
+
     Ok(Some(DeadLetterPolicy {
         shard: None,
         queue: wire.queue.clone(),
         count,
         limit: wire.max_times,
     }))
+}
+
+/// A `first_check_s` of 0 means that there is no policy.
+const fn transaction_policy(wire: wire::TransactionPolicy) -> Option<TransactionPolicy> {
+    if wire.first_check_s == 0 {
+        return None;
+    }
+    Some(TransactionPolicy { first_check_s: wire.first_check_s, max_checks: wire.max_checks })
 }
 
 /// The changes to the attributes of a queue. Absent fields stay unchanged.
@@ -290,14 +308,7 @@ pub(crate) fn changes(wire: &wire::QueueAttributes) -> Result<AttributeChanges, 
         rewind_s: wire.rewind_s,
         dead_letter: wire.dead_letter.as_ref().map(dead_letter_policy).transpose()?,
         dedup_window_s: wire.dedup_window_s,
-        transaction: wire.transaction.map(|policy| {
-            let converted = TransactionPolicy {
-                first_check_s: policy.first_check_s,
-                max_checks: policy.max_checks,
-            };
-            // A `first_check_s` of 0 removes the policy.
-            (policy.first_check_s > 0).then_some(converted)
-        }),
+        transaction: wire.transaction.map(transaction_policy),
         trace: wire.trace,
         delay_s: wire.delay_s,
         group_batches: wire.group_batches,

@@ -42,7 +42,7 @@ impl RequestMessage for SettleRequest {
 
     const NAME: &'static str = "SettleRequest";
 
-    /// That of an `Ack`, which is already bound to its caller.
+    /// The id of the `Ack` from which this call was made. It is already bound to its caller.
     fn request_id(&self) -> Option<RequestId> {
         self.request
     }
@@ -72,6 +72,7 @@ impl Settlement {
             None if is_fifo(queue) => SettleAction::Ack,
             None => SettleAction::AckLate,
         };
+
         machine::Settlement {
             receipt: DeliveryNumber(self.delivery_number),
             message: self.message_number.map(MessageId),

@@ -14,9 +14,10 @@ use tercet_queue_core::{
     SubscriptionEndpoint, SubscriptionState, SubscriptionStatus, TopicChanges, TopicStatus,
 };
 
+use super::controls::{InvalidControl, MessageControls};
 use super::queue::{blocked_text, counters, metadata_changes, stored_body};
 
-/// One more than this is enough for the state machine to refuse a message.
+/// A message with more is refused by the state machine. So at most one more than this is converted.
 const MAX_PROTOCOL_BODIES: usize = 3;
 
 pub(crate) const fn filter_kind(kind: WireFilter) -> FilterKind {
@@ -130,18 +131,22 @@ pub(crate) fn publication(
     mut message: wire::NewPublication,
     content_dedup: bool,
     is_fifo: bool,
-) -> Result<Publication, super::InvalidControl> {
-    let super::MessageControls { priority, deliver_at, unique_key, unique_mode } =
-        super::MessageControls::parse(&message.attributes, is_fifo)?;
+) -> Result<Publication, InvalidControl> {
+    let MessageControls { priority, deliver_at, unique_key, unique_mode } =
+        MessageControls::parse(&message.attributes, is_fifo)?;
     if content_dedup && message.dedup_id.is_empty() {
         message.dedup_id = format!("{:x}", Sha256::digest(&message.body));
     }
-    let header = |(name, value): (String, String)| Header { name, value };
-    let with_attributes =
-        |(protocol, body)| (protocol, stored_body(body, message.attributes.clone()).0);
+
+    // Each variant of the body is stored with the attributes.
     let protocol_bodies = message.protocol_bodies.into_iter().take(MAX_PROTOCOL_BODIES + 1);
-    let protocol_bodies = protocol_bodies.map(with_attributes).collect();
+    let protocol_bodies = protocol_bodies.map(|(protocol, body)| {
+        let (body, _) = stored_body(body, message.attributes.clone());
+        (protocol, body)
+    });
+    let protocol_bodies = protocol_bodies.collect();
     let (body, attribute_bytes) = stored_body(message.body, message.attributes);
+
     Ok(Publication {
         priority,
         deliver_at,
@@ -149,7 +154,7 @@ pub(crate) fn publication(
         unique_mode: unique_mode.unwrap_or_default(),
         body,
         attribute_bytes,
-        headers: message.headers.into_iter().map(header).collect(),
+        headers: message.headers.into_iter().map(|(name, value)| Header { name, value }).collect(),
         tags: message.tags,
         routing_key: message.routing_key,
         tenant: message.tenant,
@@ -170,11 +175,16 @@ pub(crate) fn target_queues(wire: &wire::Subscription) -> [&str; 2] {
     [endpoint, wire.dead_letter_queue.as_str()]
 }
 
-/// The attributes of a new subscription. `queues` has the addresses of the two queues that
-/// [`target_queues`] returns. Fails if the subscription has no endpoint.
+/// The addresses of the two queues that [`target_queues`] names.
+pub(crate) struct TargetQueues {
+    pub(crate) endpoint: Option<QueueAddress>,
+    pub(crate) dead_letter: Option<QueueAddress>,
+}
+
+/// The attributes of a new subscription. Refuses: `EndpointInvalid` if it has no endpoint.
 pub(crate) fn subscription_attributes(
     wire: wire::Subscription,
-    queues: [Option<QueueAddress>; 2],
+    queues: TargetQueues,
     secret: EncryptedSecret,
 ) -> Result<SubscriptionAttributes, Refusal> {
     let replaced = ReplacedFields { filters: true, dead_letter: true, ..ReplacedFields::default() };
@@ -194,11 +204,10 @@ pub(crate) struct ReplacedFields {
     pub(crate) remove_metadata: Vec<String>,
 }
 
-/// The changes to a subscription. Absent fields stay unchanged. The array has the addresses of the
-/// two queues that [`target_queues`] returns.
+/// The changes to a subscription. Absent fields stay unchanged.
 pub(crate) fn subscription_changes(
     wire: wire::Subscription,
-    [endpoint, dead_letter]: [Option<QueueAddress>; 2],
+    TargetQueues { endpoint, dead_letter }: TargetQueues,
     replaced: ReplacedFields,
 ) -> SubscriptionChanges {
     let strategy = match wire.strategy() {
@@ -221,16 +230,18 @@ pub(crate) fn subscription_changes(
         wire::SubscriptionState::Cancelled => Some(SubscriptionState::Cancelled),
     };
     let filter_scope = filter_scope(wire.filter_scope());
+
     let endpoint = match wire.endpoint {
         Some(WireEndpoint::Url(url)) => Some(SubscriptionEndpoint::Http { url }),
         Some(WireEndpoint::Queue(_)) | None => endpoint.map(SubscriptionEndpoint::Queue),
     };
+
     SubscriptionChanges {
         endpoint,
         strategy,
         format,
-        filters: replaced.filters.then_some(wire.filters),
-        dead_letter: replaced.dead_letter.then_some(dead_letter),
+        filters: if replaced.filters { Some(wire.filters) } else { None },
+        dead_letter: if replaced.dead_letter { Some(dead_letter) } else { None },
         secret: replaced.secret,
         filter_policy: wire.filter_policy,
         filter_scope,
@@ -263,6 +274,7 @@ pub(crate) fn subscription(status: SubscriptionStatus) -> wire::GetSubscriptionR
         SubscriptionEndpoint::Queue(address) => WireEndpoint::Queue(address.queue),
         SubscriptionEndpoint::Http { url } => WireEndpoint::Url(url),
     };
+
     let blocked = match (status.failing, status.dead_letter_blocked) {
         (_, Some(reason)) => blocked_text(Some(reason)),
         (Some(failing), None) => {
@@ -273,6 +285,7 @@ pub(crate) fn subscription(status: SubscriptionStatus) -> wire::GetSubscriptionR
         }
         (None, None) => String::new(),
     };
+
     let counts = status.counts;
     wire::GetSubscriptionReply {
         subscription: Some(wire::Subscription {

@@ -1,4 +1,5 @@
-//! Pauses, resumes, deletes and cuts flows. The topic of a subscription may be gone, so each shard is asked.
+//! Pauses, resumes, deletes and cuts flows. All shards are asked, because a subscription can outlive its
+//! topic, and then no name leads to its shard.
 
 use futures::future::join_all;
 use tercet_machine::{RequestId, StoreFailure};
@@ -11,24 +12,26 @@ use tercet_queue_core::{
 use tercet_replica::View;
 
 use super::list::{FlowKind, ShardFlow, is_made_by, of_shard};
-use crate::service::error::{ServiceRefusal, ServiceResult, ensure_honoured};
+use crate::service::error::{ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::{in_all_shards, in_shard};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::state::QueueService;
 use crate::service::topics::subscriptions::begin_change;
 
-/// Refuses: `FlowMissing` for a source.
+/// Changes one flow, or all outbound flows of a creator. Refuses: `FlowMissing` if the one flow does not exist.
 pub(in crate::service) async fn change_flows(
     service: &QueueService,
     call: ChangeFlowsRequest,
 ) -> ServiceResult<ChangeFlowsReply> {
-    ensure_honoured(
-        call.source.is_empty() != call.creator.is_empty(),
-        "name either a flow or a creator",
-    )?;
-    ensure_honoured(call.change() != FlowChange::Unspecified, "change has no known value")?;
+    if call.source.is_empty() == call.creator.is_empty() {
+        return Err(ServiceRefusal::FieldUnusable.because("name either a flow or a creator"));
+    }
+    if call.change() == FlowChange::Unspecified {
+        return Err(ServiceRefusal::FieldUnusable.because("change has no known value"));
+    }
 
-    // A shard that is down must not keep the flows of a thief running in the others.
+    // Every shard gets the call, even if another one fails. So one that is down cannot keep the flows of a
+    // stolen key running in the others.
     let shards = service.router().shard_ids()?;
     let replies = join_all(shards.into_iter().map(|shard| in_shard(service, shard, &call))).await;
 
@@ -79,18 +82,21 @@ fn selects(call: &ChangeFlowsRequest, flow: &Flow) -> bool {
 /// Returns `None` if the flow is already as it should be.
 fn command_for(flow: &ShardFlow, change: FlowChange) -> ServiceResult<Option<Command>> {
     let queue = flow.queue;
-    ensure_honoured(
-        flow.kind != FlowKind::Schedule,
-        "this is a schedule; see: tercet schedule --help",
-    )?;
+    if flow.kind == FlowKind::Schedule {
+        return Err(ServiceRefusal::FieldUnusable
+            .because("this is a schedule; see: tercet schedule --help"));
+    }
+
+    // A redrive cannot be paused, so it is stopped.
     if flow.kind == FlowKind::Redrive && change != FlowChange::Resume {
         return Ok(Some(Command::Topic(TopicCommand::StopRedrive { queue, id: String::new() })));
     }
+
     if change == FlowChange::Delete {
-        ensure_honoured(
-            flow.shown.paused,
-            "this flow still runs; first stop it with: tercet flow pause",
-        )?;
+        if !flow.shown.paused {
+            let reason = "this flow still runs; first stop it with: tercet flow pause";
+            return Err(ServiceRefusal::FieldUnusable.because(reason));
+        }
         return Ok(Some(deletion(flow)));
     }
 
@@ -110,7 +116,8 @@ fn deletion(flow: &ShardFlow) -> Command {
     Command::SetQueueAttributes { name: flow.shown.source.clone(), changes }
 }
 
-/// Refuses: `InflowMissing`, also if the source does not exist.
+/// Cuts a flow off from a queue that it leads into. Refuses: `InflowMissing`, also if the source does not
+/// exist.
 pub(in crate::service) async fn cut_inflow(
     service: &QueueService,
     call: CutInflowRequest,
@@ -161,6 +168,7 @@ impl Cut {
             let command = Command::Topic(TopicCommand::StopRedrive { queue, id: String::new() });
             return Ok(Self { command, deleted: 0 });
         }
+
         let Some((topic, name)) = source.name.split_once('/') else {
             return Self::of_policy(view, source);
         };
@@ -184,7 +192,8 @@ impl Cut {
         source: &QueueStatus,
     ) -> Result<Self, StoreFailure> {
         let mut changes = AttributeChanges { dead_letter: Some(None), ..Default::default() };
-        // Those that wait for the target may be past the retention, and their owner has not agreed to lose them.
+        // Messages that wait for the target may be past the retention, and their owner has not agreed to lose
+        // them. So the retention is raised.
         if source.dead_letter_blocked.is_some() || source.attributes.is_flow_paused {
             changes.overrides.push(Override {
                 tenant: String::new(),

@@ -19,7 +19,7 @@ const PAGE_SIZE: u32 = 1_000;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::service) enum FlowKind {
     Subscription,
-    /// It still delivers what it has, and can no longer be changed.
+    /// It still delivers the messages that it has, and can no longer be changed.
     RemovedSubscription,
     DeadLetterPolicy,
     Redrive,
@@ -35,7 +35,7 @@ pub(in crate::service) struct ShardFlow {
 }
 
 impl ShardFlow {
-    /// A queue's own schedules do not count.
+    /// Whether the flow brings messages into `queue`. A queue's own schedules do not count.
     pub(super) fn leads_into(&self, queue: &str) -> bool {
         self.kind != FlowKind::Schedule && self.shown.queues.iter().any(|it| it == queue)
     }
@@ -90,6 +90,7 @@ pub(in crate::service) async fn list_flows_in(
 ) -> ServiceResult<ListFlowsReply> {
     let limit = page_limit(call.limit)?;
     let teams = service.node().quotas.teams();
+
     let flows = shard.read(|view| {
         let flows = of_shard(view.machine, &teams)
             .filter(|flow| call.creator.is_empty() || is_made_by(&flow.shown, &call.creator))
@@ -97,11 +98,11 @@ pub(in crate::service) async fn list_flows_in(
         flows.map(|flow| as_seen_from(view.machine, flow, &call.queue)).collect()
     });
 
-    let (flows, next) = page(flows.await?, |flow| &flow.source, (&call.after, limit));
+    let (flows, next) = page(flows.await?, |flow| &flow.source, &call.after, limit);
     Ok(ListFlowsReply { flows, next })
 }
 
-/// The owner of a `target` learns only what the flow brings there.
+/// A flow as the owner of its `target` sees it, who learns only what it brings to that queue.
 fn as_seen_from(machine: &QueueMachine, flow: ShardFlow, target: &str) -> Flow {
     let mut shown = flow.shown;
     if target.is_empty() {
@@ -122,6 +123,7 @@ pub(super) fn of_shard(machine: &QueueMachine, teams: &Teams) -> impl Iterator<I
         .flat_map(|(id, name)| schedules(machine, id, name).chain(redrive(machine, id, name)));
     let lasting = machine.flows().map(|(id, flow)| subscription_or_policy(machine, id, &flow));
 
+    // A flow that leads to another team is outbound too.
     lasting.chain(jobs).map(|mut flow| {
         let source = source_name(&flow.shown.source);
         let party = teams.of(source).unwrap_or(source);
@@ -181,10 +183,12 @@ fn schedules(
 
 /// The redrive that takes messages out of a queue now.
 fn redrive(machine: &QueueMachine, queue: QueueId, name: &str) -> Option<ShardFlow> {
-    let newest = machine.redrives_of(queue).next();
-    let job = newest.filter(|job| job.state == RedriveState::Running && !job.options.is_dry_run)?;
-    let brings = if job.options.deletes { "deletions" } else { "redriven messages" };
+    let job = machine.redrives_of(queue).next()?;
+    if job.state != RedriveState::Running || job.options.is_dry_run {
+        return None;
+    }
 
+    let brings = if job.options.deletes { "deletions" } else { "redriven messages" };
     let shown = Flow {
         queues: job.options.to.iter().map(|target| target.queue.clone()).collect(),
         outbound: job.options.deletes,

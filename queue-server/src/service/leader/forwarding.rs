@@ -1,4 +1,4 @@
-//! Runs each call at the leader of the shard that holds its queue or topic.
+//! Runs each call at the leader of the shard that contains its queue or topic.
 //!
 //! ```text
 //!  at_leader(request) ──> route ──> ask the shard's leader ─┬─ this node ────> run_at_leader
@@ -28,10 +28,8 @@ use tokio::time::{Instant, sleep};
 use crate::service::access::author::Author;
 use crate::service::access::caller::Caller;
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::leader::leader_call::WithAuthor;
-use crate::service::leader::leader_call::{AnyCall, AnyReply, LeaderCall};
-use crate::service::leader::shard_leader::ShardLeader;
-use crate::service::leader::shard_leader::moved_to;
+use crate::service::leader::leader_call::{AnyCall, AnyReply, LeaderCall, WithAuthor};
+use crate::service::leader::shard_leader::{ShardLeader, moved_to};
 use crate::service::parts::call_log;
 use crate::service::parts::peer_calls::{decode_answer, unanswered};
 use crate::service::parts::router::Shard;
@@ -41,11 +39,12 @@ use crate::service::state::QueueService;
 pub(in crate::service) const LEADER_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The timeout of a forwarded call, in addition to its own wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often a call that takes longer at this node checks whether the shard still writes.
+/// How often an overdue call at this node checks whether the shard's writes have stalled.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How much longer it may take while that is so.
+/// The extra time that an overdue call gets, as long as they have not.
 const SLOW_LEADER_GRACE: Duration = Duration::from_secs(6);
-/// [`RESPONSE_TIMEOUT`] after [`LEADER_TIMEOUT`] is used up. So a call fails within five seconds.
+/// What remains of [`RESPONSE_TIMEOUT`] when [`LEADER_TIMEOUT`] is used up. So a call fails within five
+/// seconds.
 const LATE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a forwarded call still waits for a deposed leader. One that is alive answers by then.
 const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(100);
@@ -93,6 +92,7 @@ pub(in crate::service) async fn at_leader_of<C: LeaderCall>(
     ask_leader(service, &shard, &mut call.clone(), &mut Retries::none()).await?.of::<C>()
 }
 
+/// Asks the leader of the call's shard, and follows the queue or topic if it is in another shard by now.
 async fn follow_route(
     service: &QueueService,
     call: &mut dyn AnyCall,
@@ -104,13 +104,14 @@ async fn follow_route(
             Ok(reply) => return Ok(reply),
             Err(error) => error,
         };
+
         // Boxed, so that the future of a call stays small.
         shard = Box::pin(next_shard(service, shard.id(), call, error, retries)).await?;
     }
 }
 
-/// Waits for the attempt after one that has failed in `shard`, and returns its shard. Fails if
-/// there is none.
+/// Decides whether a call that has failed in `shard` is retried in another shard. Returns that shard after
+/// a backoff, or the error if there is no retry.
 async fn next_shard(
     service: &QueueService,
     shard: ShardId,
@@ -118,17 +119,20 @@ async fn next_shard(
     mut error: ServiceError,
     retries: &mut Retries,
 ) -> ServiceResult<Shard> {
+    // After a lost answer, only the same shard can tell whether the call was applied.
     if retries.is_in_doubt() {
         return Err(error);
     }
+
     if error.is_missing() {
-        error =
-            confirm_missing(service, shard, target_of(call), call.request_id().is_some(), error)
-                .await;
+        let (kind, name) = target_of(call);
+        let has_request_id = call.request_id().is_some();
+        error = confirm_missing(service, shard, kind, name, has_request_id, error).await;
     }
     if !is_misrouted(&error, call.request_id()) || !retries.pause().await {
         return Err(error);
     }
+
     match error {
         ServiceError::Migrated { shard: Some(shard) } => Ok(service.router().shard(ShardId(shard))),
         _ => shard_of(service, call).await,
@@ -143,26 +147,42 @@ async fn ask_leader(
 ) -> ServiceResult<AnyReply> {
     let mut request = ShardRequest { service, shard, call };
     let reply = service.node().replica().ask_leader(shard.id(), &mut request, retries).await;
+
     if matches!(reply, Ok(_) | Err(ServiceError::Refused { .. })) {
         service.leaderless_shards().remove(shard.id());
     }
-    reply.map_err(|error| if retries.is_in_doubt() { after_lost_answer(error) } else { error })
+
+    match reply {
+        Err(error) if retries.is_in_doubt() => Err(after_lost_answer(error)),
+        reply => reply,
+    }
 }
 
 /// The shard for a call. If the queue has migrated, a retry still goes to the shard of its
 /// request id, because only that shard has the result of the earlier attempt.
 async fn shard_of(service: &QueueService, call: &dyn AnyCall) -> ServiceResult<Shard> {
     let (kind, name) = target_of(call);
-    let request_shard = call.request_id().filter(|_| kind == NameKind::Queue).and_then(|id| {
-        let is_listed = (1..=service.node().replica().shard_count()).contains(&id.shard);
-        let shard = is_listed.then(|| service.router().shard(ShardId(id.shard)))?;
+    if kind == NameKind::Queue
+        && let Some(request) = call.request_id()
+        && let Some(shard) = former_shard(service, request, name)
+    {
+        return Ok(shard);
+    }
+
+    Ok(service.router().resolve(kind, name).await?.shard)
+}
+
+/// The shard of a request id, if `queue` may have migrated out of it.
+fn former_shard(service: &QueueService, request: wire::RequestId, queue: &str) -> Option<Shard> {
+    if !(1..=service.node().replica().shard_count()).contains(&request.shard) {
+        return None;
+    }
+
+    let shard = service.router().shard(ShardId(request.shard));
+    match shard.with_machine(|machine| machine.migrated_queue_id(queue).is_some()) {
+        Some(false) => None,
         // A node without a replica cannot check for a migration. The shard's leader does.
-        let has_migrated = shard.with_machine(|machine| machine.migrated_queue_id(name).is_some());
-        has_migrated.unwrap_or(true).then_some(shard)
-    });
-    match request_shard {
-        Some(shard) => Ok(shard),
-        None => Ok(service.router().resolve(kind, name).await?.shard),
+        Some(true) | None => Some(shard),
     }
 }
 
@@ -174,6 +194,7 @@ pub(in crate::service) fn direct_shard(
 ) -> ServiceResult<Option<Shard>> {
     let (kind, name) = target_of(call);
     let Some(route) = service.router().resolve_locally(kind, name)? else { return Ok(None) };
+
     let is_shard_of_request = call.request_id().is_none_or(|id| id.shard == route.shard.id().0);
     if !is_shard_of_request {
         // The call is routed to the shard of its request id.
@@ -186,7 +207,10 @@ fn target_of(call: &dyn AnyCall) -> (NameKind, &str) {
     call.target().expect("a call that is routed by name has a target")
 }
 
-/// Runs a call at this node, which leads its shard. It may `wait` so long on purpose.
+/// Runs a call at this node, which leads its shard. `wait` is how long the call may block on purpose, as in
+/// a long poll.
+///
+/// Errors: `Unknown` if the call is overdue, and the shard has stalled or the grace period is over too.
 pub(in crate::service) async fn with_deadline<T>(
     shard: &RaftGroup<QueueMachine>,
     wait: Duration,
@@ -199,6 +223,7 @@ pub(in crate::service) async fn with_deadline<T>(
             sleep(STALL_CHECK_INTERVAL).await;
         }
     };
+
     tokio::select! {
         biased;
         reply = call => reply,
@@ -299,12 +324,13 @@ pub(super) fn after_lost_answer(error: ServiceError) -> ServiceError {
     }
 }
 
-/// Returns `missing`, the refusal of a call by `shard`, unless the route was stale: the name
-/// was freed, and belongs to another shard now.
+/// Checks the directory after `shard` has refused a call with `missing`. Returns that refusal, unless the
+/// route was stale: the name was freed, and belongs to another shard now.
 pub(in crate::service) async fn confirm_missing(
     service: &QueueService,
     shard: ShardId,
-    (kind, name): (NameKind, &str),
+    kind: NameKind,
+    name: &str,
     has_request_id: bool,
     missing: ServiceError,
 ) -> ServiceError {
@@ -333,10 +359,8 @@ pub(in crate::service) async fn in_all_shards<C: LeaderCall>(
     service: &QueueService,
     call: &C,
 ) -> ServiceResult<Vec<C::Reply>> {
-    try_join_all(
-        service.router().shard_ids()?.into_iter().map(|shard| in_shard(service, shard, call)),
-    )
-    .await
+    let shards = service.router().shard_ids()?;
+    try_join_all(shards.into_iter().map(|shard| in_shard(service, shard, call))).await
 }
 
 #[cfg(test)]

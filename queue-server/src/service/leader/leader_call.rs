@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use tercet_machine::ShardId;
 use tercet_proto::Message;
 use tercet_proto::queue::v1::RequestId;
 use tercet_proto::rpc::RequestMessage;
@@ -17,7 +18,6 @@ use crate::service::access::author::Author;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::parts::peer_calls::encode_call;
 use crate::service::{ServiceError, ServiceResult};
-use tercet_machine::ShardId;
 
 /// The future of the reply to a request of type `R`. Without the box, each caller's future would be
 /// as large as the largest operation.
@@ -35,7 +35,7 @@ pub(crate) trait LeaderCall: RequestMessage {
         Duration::ZERO
     }
 
-    /// Takes the time that an attempt has `waited` off the wait of the next one.
+    /// Subtracts the time that an attempt has `waited` from the wait of the next attempt.
     fn shorten_wait(&mut self, _waited: Duration) {}
 
     /// Whether a call without a request id may be sent again although it may have been applied.
@@ -43,9 +43,10 @@ pub(crate) trait LeaderCall: RequestMessage {
         false
     }
 
+    /// Runs the request on this node, which leads its shard.
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self>;
 
-    /// As [`Self::run_at_leader`], but leaves the call for a retry at another node.
+    /// As [`Self::run_at_leader`], but keeps the call, so that it can be retried at another node.
     fn attempt_at_leader(
         &self,
         leader: ShardLeader<'_>,
@@ -121,7 +122,7 @@ impl AnyReply {
     }
 }
 
-/// A call with who has made it, for a flow to remember. Only nodes send it.
+/// A call together with its caller, whom a flow records as its creator. Only nodes send it.
 #[derive(Clone, PartialEq, prost::Message)]
 #[prost(skip_debug)]
 pub(crate) struct WithAuthor<C: Message + Default> {

@@ -26,9 +26,10 @@ impl ShardLeader<'_> {
         command: &Command,
     ) -> ServiceResult<Applied<Reply>> {
         if command.has_bodies() {
-            // Boxed, so that the future of a delete has no room for a second command.
+            // Boxed, so that the future of a command without bodies, such as a delete, stays small.
             return self.propose_sealed(request, command.clone()).boxed().await;
         }
+
         let proposed = self.enqueue(request, command).await?;
         self.wait_for_reply(proposed.reply, command).await
     }
@@ -44,10 +45,12 @@ impl ShardLeader<'_> {
         self.wait_for_reply(proposed.reply, &command).await
     }
 
-    /// Proposes the commands of a batch of calls for one queue, which often has only one. Calls with a `request` id
-    /// are never batched with others. `on_enqueued` runs when the batch has its place in the log's order.
+    /// Proposes the commands of a batch of calls for one queue. Often there is only one. Calls with a
+    /// `request` id are never batched with others. `on_enqueued` runs as soon as the position of the batch
+    /// among the proposals is fixed.
     ///
-    /// Returns the reply to each command, and their log entry. The last ones may have none, see [`Command::Merged`].
+    /// Returns the reply to each command, and their log entry. The last commands may have no reply; see
+    /// [`Command::Merged`].
     pub(in crate::service) async fn propose_batch(
         self,
         request: RequestId,
@@ -71,6 +74,7 @@ impl ShardLeader<'_> {
             refusal if matches!(command, Command::Merged { .. }) => return Err(refusal.into()),
             reply => vec![reply],
         };
+
         for reply in &replies {
             if let Reply::Refused(refusal) = reply {
                 self.record_limit(&command, &(*refusal).into());
@@ -86,6 +90,7 @@ impl ShardLeader<'_> {
         Ok(command.sealed(|body| sealer.seal(body)))
     }
 
+    /// Checks the feature level and the quotas, and queues the command for the log.
     async fn enqueue(self, request: RequestId, command: &Command) -> ServiceResult<Proposed> {
         let node = self.service.node();
         ensure_upgraded(QueueMachine::required_level(command) <= node.replica().feature_level())?;
@@ -111,12 +116,13 @@ impl ShardLeader<'_> {
 
     /// Tells operators about the error of a command, if it means that a limit is reached.
     pub(in crate::service) fn record_limit(self, command: &Command, error: &ServiceError) {
-        // Other commands get this refusal for a reason of their own.
+        // Only for a receive does this refusal mean the limit on messages in flight.
         let is_receive =
             matches!(command, Command::Receive { .. } | Command::ReceiveWithKey { .. });
         if !is_receive && error.is_refusal(Refusal::TooManyLeased) {
             return;
         }
+
         self.service.reached_limits().record(self.shard.id(), error, || {
             let name = self.shard.with_machine(|it| it.subject_of(command).map(str::to_owned));
             name.ok().flatten().unwrap_or_default()
@@ -145,14 +151,16 @@ impl ShardLeader<'_> {
         request: Option<wire::RequestId>,
     ) -> ServiceResult<(QueueId, RequestId)> {
         let request = request_id(request, self.shard.id())?;
-        let find = |machine: &QueueMachine| {
-            let migrated_id =
-                || machine.migrated_queue_id(name).filter(|_| request != RequestId::NONE);
-            machine.queue_id(name).or_else(migrated_id)
+        let find = |machine: &QueueMachine| match machine.queue_id(name) {
+            // Only this shard has the reply for a retry with a request id, even after a migration.
+            None if request != RequestId::NONE => machine.migrated_queue_id(name),
+            queue => queue,
         };
+
         if let Some(queue) = self.shard.with_machine(find)? {
             return Ok((queue, request));
         }
+
         // A new leader may not have applied the creation of the queue yet.
         let read_again = async {
             match self.shard.read(|view| find(view.machine)).await? {
@@ -178,6 +186,7 @@ impl ShardLeader<'_> {
             Ok((None, true)) => return ServiceError::Migrated { shard: None },
             Ok((None, false)) => {}
         }
+
         match self.service.router().resolve_fresh(NameKind::Queue, name).await {
             Ok(route) if route.shard.id() == self.shard.id() => {
                 ServiceRefusal::QueueNotFound.into()
@@ -193,13 +202,18 @@ pub(in crate::service) fn request_id(
     request: Option<wire::RequestId>,
     shard: ShardId,
 ) -> ServiceResult<RequestId> {
-    match request.filter(|id| id.session != 0) {
-        None => Ok(RequestId::NONE),
-        Some(id) if id.shard != shard.0 => Err(ServiceError::other_shard(shard.0)),
-        Some(wire::RequestId { session, sequence, owner, digest, .. }) => {
-            Ok(RequestId { session, sequence, owner, digest })
-        }
+    let Some(wire::RequestId { shard: own_shard, session, sequence, owner, digest }) = request
+    else {
+        return Ok(RequestId::NONE);
+    };
+    if session == 0 {
+        return Ok(RequestId::NONE);
     }
+    if own_shard != shard.0 {
+        return Err(ServiceError::other_shard(shard.0));
+    }
+
+    Ok(RequestId { session, sequence, owner, digest })
 }
 
 /// Turns a refusal by the state machine into an error.

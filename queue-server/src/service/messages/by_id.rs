@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use crate::service::Caller;
 use crate::service::access::permissions::{denial, is_in_scope};
 use crate::service::error::{
-    ServiceError, ServiceRefusal, ServiceResult, ensure_any_success, ensure_honoured, flatten,
+    ServiceError, ServiceRefusal, ServiceResult, ensure_any_success, flatten,
 };
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::shard_leader::ShardLeader;
@@ -28,7 +28,8 @@ use crate::service::state::QueueService;
 
 /// How long the leader works on a call.
 pub(in crate::service) const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
-/// A message changes its place at most twice: when it is committed or due, and with a migration.
+/// How often a message is looked up. It can move at most twice between a lookup and the command: when it
+/// is committed or becomes due, and with a migration.
 const MAX_LOOKUPS: usize = 3;
 
 /// What a call does with each of its messages.
@@ -37,6 +38,8 @@ enum Change {
     Decide { is_commit: bool },
 }
 
+/// Checks a call and runs it at the leader. Unless `allow_all_refused` is set, it fails if no message was
+/// changed.
 pub(in crate::service) async fn change_messages(
     service: &QueueService,
     mut call: ChangeMessagesRequest,
@@ -48,8 +51,12 @@ pub(in crate::service) async fn change_messages(
     for id in &call.ids {
         parse_message_id(id).map_err(|text| ServiceRefusal::ValueMissing.because(text))?;
     }
+
     let is_move = call.change() == MessageChange::Move;
-    ensure_honoured(is_move != call.target.is_empty(), "a move needs a target, and only a move")?;
+    let has_target = !call.target.is_empty();
+    if is_move != has_target {
+        return Err(ServiceRefusal::FieldUnusable.because("a move needs a target, and only a move"));
+    }
     check_kind_of_target(&call.queue, &call.target)?;
     if call.target == call.queue {
         return Err(Refusal::RedriveToItself.into());
@@ -93,6 +100,7 @@ pub(in crate::service) async fn change_messages_in(
                     decide_one(leader, queue, &id, *is_commit).await.map(|()| String::new())
                 }
             };
+
             results.push(match changed {
                 Ok(moved_to) => MessageResult { id, moved_to, ..MessageResult::default() },
                 Err(ServiceError::Refused { number, text }) => {
@@ -104,8 +112,13 @@ pub(in crate::service) async fn change_messages_in(
         }
         Ok(())
     };
-    let late = |_| ServiceError::unknown("not all messages were changed in time; repeat the call");
-    timeout(CHANGE_TIMEOUT, change_all).await.map_err(late)??;
+
+    let Ok(changed) = timeout(CHANGE_TIMEOUT, change_all).await else {
+        return Err(ServiceError::unknown(
+            "not all messages were changed in time; repeat the call",
+        ));
+    };
+    changed?;
     Ok(ChangeMessagesReply { results })
 }
 
@@ -119,13 +132,14 @@ async fn change_one(
 ) -> ServiceResult<String> {
     let shard = leader.shard;
     let id = MessageId(parse_message_id(text).map_err(|_| Refusal::MessageMissing)?);
+
     for _ in 0..MAX_LOOKUPS {
         let found = shard
-            .read(|view| view.machine.prepare_change(view.rows, (shard.id(), queue), id, action));
-        let Some(found) = flatten(found.await)?.filter(|it| is_meant(leader, queue, text, it))
-        else {
+            .read(|view| view.machine.prepare_change(view.rows, shard.id(), queue, id, action));
+        let Some(found) = flatten(found.await)? else { break };
+        if !is_meant(leader, queue, text, &found) {
             break;
-        };
+        }
         if found.is_half {
             return Err(Refusal::MessageUncommitted.into());
         }
@@ -134,19 +148,24 @@ async fn change_one(
         if !target.is_empty() && !is_in_scope(scope, &target) {
             return Err(denial(Permission::Send, &target));
         }
+
         let command = Command::ChangeMessage { queue, change: found.change };
         match leader.propose(RequestId::NONE, &command).await.map(|it| it.reply) {
             Ok(Reply::InTransit) => wait_for_transfer(shard, queue, id).await?,
             Ok(_) => {}
+            // It has moved since the lookup.
             Err(error) if error == Refusal::MessageMissing.into() => continue,
             Err(error) => return Err(error),
         }
         return Ok(target);
     }
-    let is_settled = shard.with_machine(|machine| {
+
+    // During a migration the message may still be in the other shard.
+    let is_queue_complete = shard.with_machine(|machine| {
         machine.attributes(queue).is_some() && machine.incoming_migration(queue).is_none()
     })?;
-    Err(if is_settled { Refusal::MessageMissing } else { Refusal::QueueMigrating }.into())
+    let refusal = if is_queue_complete { Refusal::MessageMissing } else { Refusal::QueueMigrating };
+    Err(refusal.into())
 }
 
 /// Commits a half message or rolls it back. Refuses: `MessageMissing`, and as `Command::Confirm`.
@@ -158,8 +177,9 @@ async fn decide_one(
 ) -> ServiceResult<()> {
     let shard = leader.shard;
     let id = MessageId(parse_message_id(text).map_err(|_| Refusal::MessageMissing)?);
+
     let found = shard.read(|view| {
-        view.machine.prepare_change(view.rows, (shard.id(), queue), id, &MessageAction::Delete)
+        view.machine.prepare_change(view.rows, shard.id(), queue, id, &MessageAction::Delete)
     });
     // If the message is gone, the queue may still remember its decision.
     if flatten(found.await)?.is_some_and(|found| !is_meant(leader, queue, text, &found)) {
@@ -176,11 +196,16 @@ async fn decide_one(
     }
 }
 
-/// Whether the id `text` names the message that was found. The message of another cluster, or from
-/// before a restore, may have had the same number.
+/// Whether the id `text` names the message that was found. A message of another cluster, or from
+/// before a restore, may have had the same number. Only a UUID can tell them apart.
 fn is_meant(leader: ShardLeader<'_>, queue: QueueId, text: &str, found: &PreparedChange) -> bool {
-    let (Some(_), Ok(id)) = (parse_uuid(text), parse_message_id(text)) else { return true };
-    wait_texts(leader, queue).message_id(MessageId(id), found.sent).eq_ignore_ascii_case(text)
+    if parse_uuid(text).is_none() {
+        return true;
+    }
+    let Ok(id) = parse_message_id(text) else { return true };
+
+    let uuid = wait_texts(leader, queue).message_id(MessageId(id), found.sent);
+    uuid.eq_ignore_ascii_case(text)
 }
 
 /// Waits until another shard has answered for a message. Refuses: `TargetFull`.
@@ -192,8 +217,9 @@ async fn wait_for_transfer(
     let mut applied = shard.applied_index();
     loop {
         applied.mark_unchanged();
-        let state = shard.read_stale(|view| view.machine.is_in_transit(view.rows, queue, id));
-        match state.map_err(ServiceError::unknown)?.map_err(ServiceError::unknown)? {
+
+        let in_transit = shard.read_stale(|view| view.machine.is_in_transit(view.rows, queue, id));
+        match in_transit.map_err(ServiceError::unknown)?.map_err(ServiceError::unknown)? {
             None => return Ok(()),
             Some(true) => applied.changed().await.map_err(ServiceError::unknown)?,
             Some(false) => {
@@ -206,8 +232,9 @@ async fn wait_for_transfer(
 
 /// Refuses a move of messages without a group into a queue that promises an order.
 pub(super) fn check_kind_of_target(queue: &str, target: &str) -> ServiceResult<()> {
-    ensure_honoured(
-        !is_fifo(target) || is_fifo(queue),
-        "only the messages of a FIFO queue can move to a FIFO queue",
-    )
+    if is_fifo(target) && !is_fifo(queue) {
+        let reason = "only the messages of a FIFO queue can move to a FIFO queue";
+        return Err(ServiceRefusal::FieldUnusable.because(reason));
+    }
+    Ok(())
 }

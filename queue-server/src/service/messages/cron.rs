@@ -12,13 +12,53 @@ use tercet_machine::TimestampMs;
 use tercet_proto::controls::parse_seconds;
 use tercet_queue_core::limits::MAX_DELAY_MS;
 
-use crate::service::error::{ServiceRefusal, ServiceResult};
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 
 const MAX_CRON_BYTES: usize = 256;
 /// The local times that a search may try. An hour that the clock skips or repeats takes 3,600.
 const MAX_STEPS: u32 = 16_000;
 /// The form is that of Kubernetes and of Go's cron library.
 const INTERVAL_PREFIX: &str = "@every ";
+
+/// Why the times of a schedule are invalid.
+#[derive(Debug, thiserror::Error)]
+enum ScheduleError {
+    #[error("a cron expression has at most {MAX_CRON_BYTES} bytes")]
+    TooLong,
+    #[error("\"{0:.60}\" is not a time zone; give one such as Europe/Berlin")]
+    UnknownTimeZone(String),
+    #[error("{text:?} is not an interval: {cause}")]
+    Interval { text: String, cause: IntervalError },
+    #[error("{text:?} is not a cron expression such as \"30 6 * * MON-FRI\": {cause}")]
+    Expression { text: String, cause: ExpressionError },
+}
+
+#[derive(Debug, thiserror::Error)]
+enum IntervalError {
+    #[error("{0}")]
+    Malformed(Box<dyn std::error::Error + Send + Sync>),
+    #[error("give 1s to 400d")]
+    OutOfRange,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ExpressionError {
+    #[error(
+        "a step of {step} does not fit into the field for the {field}; use an interval such as \
+         \"@every 90m\""
+    )]
+    StepTooLarge { step: u32, field: &'static str },
+    #[error("the {field} cannot be ?; of six fields, the first is the second")]
+    MisplacedQuestionMark { field: &'static str },
+    #[error(transparent)]
+    Malformed(#[from] CronError),
+}
+
+impl From<ScheduleError> for ServiceError {
+    fn from(error: ScheduleError) -> Self {
+        ServiceRefusal::ScheduleInvalid.because(error)
+    }
+}
 
 /// A field of a cron expression.
 struct Field {
@@ -63,6 +103,7 @@ impl CronDateTime for CountedTime<'_> {
     fn resolve_civil(&self, civil: CivilDateTime) -> Result<Resolution<Self>, CronError> {
         let steps_left = self.steps_left.get().checked_sub(1);
         self.steps_left.set(steps_left.ok_or(CronError::TimeSearchLimitExceeded)?);
+
         Ok(match self.time.resolve_civil(civil)? {
             Resolution::Single(time) => Resolution::Single(self.at(time)),
             Resolution::Ambiguous(earlier, later) => {
@@ -89,71 +130,74 @@ pub(super) fn due_after(
     start: TimestampMs,
     time: TimestampMs,
 ) -> ServiceResult<Option<TimestampMs>> {
-    let invalid = |text: String| ServiceRefusal::ScheduleInvalid.because(text);
     if cron.len() > MAX_CRON_BYTES {
-        return Err(invalid(format!("a cron expression has at most {MAX_CRON_BYTES} bytes")));
+        return Err(ScheduleError::TooLong.into());
     }
-    let zone =
-        TimeZone::get(time_zone).ok().filter(|zone| !zone.is_unknown()).ok_or_else(|| {
-            invalid(format!(
-                "\"{time_zone:.60}\" is not a time zone; give one such as Europe/Berlin"
-            ))
-        })?;
+    let zone = match TimeZone::get(time_zone) {
+        Ok(zone) if !zone.is_unknown() => zone,
+        _ => return Err(ScheduleError::UnknownTimeZone(time_zone.to_owned()).into()),
+    };
+
     if let Some(interval) = cron.strip_prefix(INTERVAL_PREFIX) {
         let interval_ms = parse_interval_ms(interval)
-            .map_err(|reason| invalid(format!("{cron:?} is not an interval: {reason}")))?;
+            .map_err(|cause| ScheduleError::Interval { text: cron.to_owned(), cause })?;
         let start = whole_second(start);
-        return Ok(Some(start.plus((time.since(start) / interval_ms + 1) * interval_ms)));
+        let past_intervals = time.since(start) / interval_ms;
+        return Ok(Some(start.plus((past_intervals + 1) * interval_ms)));
     }
-    let parsed = parse_cron(cron).map_err(|reason| {
-        invalid(format!("{cron:?} is not a cron expression such as \"30 6 * * MON-FRI\": {reason}"))
-    })?;
-    let time = timestamp(whole_second(time)).to_zoned_datetime(zone);
+
+    let expression = parse_cron(cron)
+        .map_err(|cause| ScheduleError::Expression { text: cron.to_owned(), cause })?;
+    Ok(next_occurrence(&expression, zone, time))
+}
+
+/// Returns `None` if there is none within [`MAX_STEPS`].
+fn next_occurrence(expression: &Cron, zone: TimeZone, after: TimestampMs) -> Option<TimestampMs> {
+    let time = timestamp(whole_second(after)).to_zoned_datetime(zone);
     let steps_left = Cell::new(MAX_STEPS);
-    let next = parsed.find_next_occurrence(&CountedTime { time, steps_left: &steps_left }, false);
-    let next_ms = next.ok().and_then(|next| next.time.timestamp().as_millisecond().try_into().ok());
-    Ok(next_ms.map(TimestampMs))
+    let start = CountedTime { time, steps_left: &steps_left };
+
+    let next = expression.find_next_occurrence(&start, false).ok()?;
+    u64::try_from(next.time.timestamp().as_millisecond()).ok().map(TimestampMs)
 }
 
 const fn whole_second(time: TimestampMs) -> TimestampMs {
     TimestampMs(time.0 - time.0 % 1_000)
 }
 
-fn parse_interval_ms(text: &str) -> Result<u64, String> {
-    let interval_ms = u64::from(parse_seconds(text.trim())?) * 1_000;
-    let is_in_range = (1..=MAX_DELAY_MS).contains(&interval_ms);
-    is_in_range.then_some(interval_ms).ok_or_else(|| "give 1s to 400d".to_owned())
+fn parse_interval_ms(text: &str) -> Result<u64, IntervalError> {
+    let seconds =
+        parse_seconds(text.trim()).map_err(|cause| IntervalError::Malformed(cause.into()))?;
+    let interval_ms = u64::from(seconds) * 1_000;
+    if !(1..=MAX_DELAY_MS).contains(&interval_ms) {
+        return Err(IntervalError::OutOfRange);
+    }
+    Ok(interval_ms)
 }
 
 /// Parses an expression with the meaning that it has in Vixie cron. It refuses the forms that cron
 /// accepts, but that do not do what they seem to say.
-fn parse_cron(cron: &str) -> Result<Cron, String> {
+fn parse_cron(cron: &str) -> Result<Cron, ExpressionError> {
     let mut has_starred_day = false;
     for (text, field) in cron.split_whitespace().rev().zip(FIELDS.iter().rev()) {
         let mut steps = text.split(',').filter_map(|part| part.split_once('/')?.1.parse().ok());
         if let Some(step) = steps.find(|step: &u32| *step > field.values) {
-            return Err(format!(
-                "a step of {step} does not fit into the field for the {}; use an interval such as \
-                 \"@every 90m\"",
-                field.name
-            ));
+            return Err(ExpressionError::StepTooLarge { step, field: field.name });
         }
         // EventBridge has six fields too, but its last one is the year.
         if text.contains('?') && !field.is_day {
-            return Err(format!(
-                "the {} cannot be ?; of six fields, the first is the second",
-                field.name
-            ));
+            return Err(ExpressionError::MisplacedQuestionMark { field: field.name });
         }
         has_starred_day |= field.is_day && text.starts_with(['*', '?']);
     }
+
     // "30 2,14 * * *" names fixed times, which a change of the clock does not skip. Either field for
     // the day makes a day due, unless one begins with a star, as "*/2" does.
     let parser = CronParser::builder()
         .year(Year::Disallowed)
         .fixed_time_rule(FixedTimeRule::NoWildcard)
         .dom_and_dow(has_starred_day);
-    parser.build().parse(cron).map_err(|error| error.to_string())
+    Ok(parser.build().parse(cron)?)
 }
 
 pub(super) fn timestamp(time: TimestampMs) -> Timestamp {

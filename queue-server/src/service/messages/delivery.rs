@@ -1,4 +1,4 @@
-//! Reads leased messages for a reply, and returns those to their queue that do not reach a consumer.
+//! Reads leased messages for a reply. Messages that do not reach a consumer are returned to their queue.
 
 use tercet_machine::{RequestId, StoreFailure};
 use tercet_proto::limits::MAX_REPLY_BYTES;
@@ -22,7 +22,7 @@ const READ_BATCH_SIZE: usize = 32;
 /// An estimate of what a message adds to a reply besides its body.
 const MESSAGE_FIELDS_BYTES: u64 = 512;
 
-/// The bytes left for messages in a reply. A queue may hold messages above its size limit: dead
+/// The bytes left for messages in a reply. A queue may contain messages above its size limit: dead
 /// letters of another queue, or messages sent before the limit was lowered.
 pub(crate) struct ReplyBudget(usize);
 
@@ -34,11 +34,12 @@ impl Default for ReplyBudget {
 }
 
 impl ReplyBudget {
-    /// Reserves room for a message and returns whether it fits. After the first failure, nothing
+    /// Reserves space for a message and returns whether it fits. After the first failure, nothing
     /// fits.
     pub(crate) fn try_reserve(&mut self, message: &impl tercet_proto::Message) -> bool {
         // The protobuf tag and length prefix, and the receipt and the two UUIDs that are added later.
         const ADDED_BYTES: usize = 160;
+
         let left = self.0.checked_sub(message.encoded_len() + ADDED_BYTES);
         self.0 = left.unwrap_or(0);
         left.is_some()
@@ -51,7 +52,9 @@ pub(in crate::service) fn messages_per_reply(body_bytes: u64) -> u32 {
     u32::try_from(count.max(1)).unwrap_or(u32::MAX)
 }
 
-/// Reads the messages of a receive, as many as a reply holds and this node can open; the others return to the queue.
+/// Reads the leased messages of a receive. Those that do not fit into a reply, or whose data key this node
+/// lacks, are returned to the queue.
+///
 /// Errors: always `Unknown`, because the messages are already leased.
 pub(super) async fn read_messages(
     ShardLeader { service, shard }: ShardLeader<'_>,
@@ -61,10 +64,17 @@ pub(super) async fn read_messages(
     let read =
         shard.read_stale(|view| read_rows(view, &service.node().data_keys, queue, deliveries));
     let (messages, read_count) = read_after_change(read)?;
+
     let excess = deliveries.get(read_count..).unwrap_or_default();
     if !excess.is_empty() {
-        // If this fails they are received again when their leases end.
-        let _ = Box::pin(return_excess(shard, queue, excess)).await;
+        if let Err(error) = Box::pin(return_excess(shard, queue, excess)).await {
+            tracing::debug!(
+                shard = shard.id().0,
+                queue_id = queue.0,
+                error = %error.for_log(),
+                "cannot return excess messages; they are received again when their leases end"
+            );
+        }
         if messages.is_empty() {
             return Err(ServiceError::unknown(NO_DATA_KEY));
         }
@@ -72,7 +82,8 @@ pub(super) async fn read_messages(
     Ok(messages)
 }
 
-/// The settlements name their messages, because a short lease has ended by now.
+/// Returns messages to the queue. Each settlement names its message, because a short lease may have ended
+/// by now, and then the receipt alone would not find it.
 async fn return_excess(
     shard: &RaftGroup<QueueMachine>,
     queue: QueueId,
@@ -104,7 +115,9 @@ fn read_rows(
     queue: QueueId,
     deliveries: &[LeasedMessage],
 ) -> Result<(Vec<Message>, usize), StoreFailure> {
-    let (mut messages, mut budget) = (Vec::with_capacity(deliveries.len()), ReplyBudget::default());
+    let mut messages = Vec::with_capacity(deliveries.len());
+    let mut budget = ReplyBudget::default();
+
     let mut read_count: usize = 0;
     for deliveries in deliveries.chunks(READ_BATCH_SIZE) {
         let rows = keys.opened(view.rows);
@@ -112,6 +125,7 @@ fn read_rows(
         if rows.lacks_key() {
             break;
         }
+
         for (delivery, stored) in deliveries.iter().zip(stored) {
             if let Some((stored, body)) = stored {
                 let message = delivered_message(delivery, stored, body);
@@ -158,17 +172,24 @@ impl Undelivered {
 
 impl Drop for Undelivered {
     fn drop(&mut self) {
-        let delivery_numbers: Vec<u64> =
-            self.messages.iter().map(|message| message.delivery_number).collect();
-        let Some(queue) = self.queue.take().filter(|_| !delivery_numbers.is_empty()) else {
+        let Some(queue) = self.queue.take() else { return };
+        if self.messages.is_empty() {
             return;
-        };
+        }
+
         // Without a runtime the process is ending, and the leases end soon.
         let Ok(runtime) = Handle::try_current() else { return };
         let service = self.service.clone();
+        let delivery_numbers =
+            self.messages.iter().map(|message| message.delivery_number).collect();
         runtime.spawn(async move {
-            // If this fails they are received again when their leases end.
-            let _ = undo_receives(&service, queue, delivery_numbers).await;
+            if let Err(error) = undo_receives(&service, queue.clone(), delivery_numbers).await {
+                tracing::debug!(
+                    %queue,
+                    error = %error.for_log(),
+                    "cannot return undelivered messages; they are received again when their leases end"
+                );
+            }
         });
     }
 }
@@ -233,7 +254,7 @@ mod tests {
         assert_eq!(read.map_err(|error| error.outcome()), Err(Outcome::Unknown(elsewhere)));
         for read in [
             Err(ReadError::Stopped("halted".to_owned())),
-            Ok(Err(StoreFailure("a damaged row".to_owned()))),
+            Ok(Err(StoreFailure::new("a damaged row".to_owned()))),
         ] {
             let outcome = read_after_change::<()>(read).map_err(|error| error.outcome());
             assert!(matches!(outcome, Err(Outcome::Unknown(_))), "{outcome:?}");

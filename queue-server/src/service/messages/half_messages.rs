@@ -13,6 +13,7 @@ use tercet_queue_core::{
 use tercet_replica::{RaftGroup, View};
 use tokio::time::{Instant, sleep_until};
 
+use crate::service::access::data_keys::DataKeys;
 use crate::service::convert::stored_message;
 use crate::service::error::{ServiceRefusal, ServiceResult, flatten};
 use crate::service::leader::forwarding::at_leader;
@@ -24,11 +25,13 @@ use crate::service::state::QueueService;
 /// Checks become due by time alone, so a wait polls for them at this interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Commits half messages or rolls them back. Each message has its own result.
 pub(in crate::service) async fn confirm_half_in(
     leader: ShardLeader<'_>,
     call: ConfirmHalfRequest,
 ) -> ServiceResult<ConfirmHalfReply> {
     let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
+
     let ids = call.ids.iter().copied().map(MessageId).collect();
     let command = Command::Confirm { queue, ids, is_commit: call.commit };
     let results = match leader.propose(request, &command).await?.reply {
@@ -36,7 +39,8 @@ pub(in crate::service) async fn confirm_half_in(
         other => return Err(other.into()),
     };
 
-    // The producer's database and the queue disagree, and CMQ's Java SDK never reads this reply.
+    // A conflict means that the producer's database and the queue disagree. It is logged, because CMQ's
+    // Java SDK never reads this reply.
     for (id, result) in call.ids.iter().zip(&results) {
         if let Some(refusal @ (Refusal::AlreadyRolledBack | Refusal::AlreadyCommitted)) = result {
             tracing::warn!(queue = call.queue, id, %refusal, "conflicting decisions");
@@ -45,12 +49,17 @@ pub(in crate::service) async fn confirm_half_in(
         }
     }
 
-    let result = |(id, refusal): (&u64, Option<Refusal>)| HalfResult {
-        id: *id,
-        refusal: refusal.map_or(0, |refusal| refusal.number().into()),
-        text: refusal.map_or_else(String::new, |refusal| refusal.to_string()),
-    };
-    Ok(ConfirmHalfReply { results: call.ids.iter().zip(results).map(result).collect() })
+    let results = call.ids.iter().zip(results).map(|(id, refusal)| half_result(*id, refusal));
+    Ok(ConfirmHalfReply { results: results.collect() })
+}
+
+fn half_result(id: u64, refusal: Option<Refusal>) -> HalfResult {
+    match refusal {
+        Some(refusal) => {
+            HalfResult { id, refusal: refusal.number().into(), text: refusal.to_string() }
+        }
+        None => HalfResult { id, refusal: 0, text: String::new() },
+    }
 }
 
 /// Takes the transaction checks that are due. If none is due, waits up to `wait_ms` for one.
@@ -71,6 +80,7 @@ pub(in crate::service) async fn take_transaction_checks_in(
     if call.wait_ms > MAX_WAIT_MS {
         return Err(ServiceRefusal::WaitTooLong.into());
     }
+
     let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
     let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
 
@@ -82,6 +92,7 @@ pub(in crate::service) async fn take_transaction_checks_in(
         {
             return read_half_messages(leader, queue, &checks);
         }
+
         if !shard.is_new(request) || is_worth_proposing(shard, queue)? {
             let count = checks_to_take(shard, queue, call.max_messages.max(1))?;
             let command = Command::TakeTransactionChecks { queue, count };
@@ -96,6 +107,7 @@ pub(in crate::service) async fn take_transaction_checks_in(
                 other => return Err(other.into()),
             }
         }
+
         if Instant::now() >= until || service.node().shutdown().is_closing() {
             return Ok(TakeTransactionChecksReply::default());
         }
@@ -142,17 +154,26 @@ fn read_half_messages(
     queue: QueueId,
     checks: &[TransactionCheck],
 ) -> ServiceResult<TakeTransactionChecksReply> {
-    let read = |view: &View<'_, QueueMachine>| -> Result<Vec<Message>, StoreFailure> {
-        let (mut messages, mut budget) = (Vec::with_capacity(checks.len()), ReplyBudget::default());
-        for half in view.machine.half_messages(view.rows, queue, checks)? {
-            if let Some(body) =
-                service.node().data_keys.opened(view.rows).body(half.message.id.body())?
-            {
-                let message = stored_message(half.message, half.attempts, body);
-                messages.extend(Some(message).filter(|message| budget.try_reserve(message)));
-            }
+    let keys = &service.node().data_keys;
+    let read = shard.read_stale(|view| read_rows(view, keys, queue, checks));
+    Ok(TakeTransactionChecksReply { messages: read_after_change(read)? })
+}
+
+fn read_rows(
+    view: &View<'_, QueueMachine>,
+    keys: &DataKeys,
+    queue: QueueId,
+    checks: &[TransactionCheck],
+) -> Result<Vec<Message>, StoreFailure> {
+    let mut messages = Vec::with_capacity(checks.len());
+    let mut budget = ReplyBudget::default();
+
+    for half in view.machine.half_messages(view.rows, queue, checks)? {
+        let Some(body) = keys.opened(view.rows).body(half.message.id.body())? else { continue };
+        let message = stored_message(half.message, half.attempts, body);
+        if budget.try_reserve(&message) {
+            messages.push(message);
         }
-        Ok(messages)
-    };
-    Ok(TakeTransactionChecksReply { messages: read_after_change(shard.read_stale(read))? })
+    }
+    Ok(messages)
 }

@@ -6,7 +6,7 @@
 //! ```text
 //!  publish ─> leader of the topic: signs ahead ─> its cache <─ fetch ─ a node's cache <─ receive
 //! ```
-//! Any node makes the same signature. So one that does not get it in time signs by itself.
+//! Every node would make the same signature. So a node that does not get it in time signs by itself.
 
 use std::time::Duration;
 
@@ -95,8 +95,13 @@ async fn wrap(
     let Some(published) = message.published.take_if(|it| it.format() == ContentFormat::Sns) else {
         return Ok(());
     };
+
     let node = service.node();
     let cluster_id = node.cluster_id().unwrap_or_default();
+    let sequence = match published.sequence {
+        0 => None,
+        sequence => Some(sequence_number(sequence)),
+    };
     let notification = SnsNotification {
         message_id: message_uuid(cluster_id, message.enqueued_ms, published.id),
         topic_arn: topic_arn(&published.topic_arn, reader.region, &published.topic),
@@ -104,7 +109,7 @@ async fn wrap(
         body: std::mem::take(&mut message.body),
         attributes: message.attributes.drain(..).map(convert::message_attribute).collect(),
         published_ms: message.enqueued_ms,
-        sequence: (published.sequence > 0).then(|| sequence_number(published.sequence)),
+        sequence,
         signature: convert::signature(published.signature()).unwrap_or_default(),
         subscription: published.subscription,
         announces: None,
@@ -118,8 +123,11 @@ async fn wrap(
     let signature = match node.notifier.signature_input(&notification) {
         Some(input) => {
             let fetch = fetch_signature(service, published.topic, reader.queue, &input);
-            let signature = node.notifier.fetched_signatures.get_or(&input, fetch).await;
-            Some((signature.ok_or_else(|| ServiceError::unknown("a signature has failed"))?, input))
+            let Some(signature) = node.notifier.fetched_signatures.get_or(&input, fetch).await
+            else {
+                return Err(ServiceError::unknown("a signature has failed"));
+            };
+            Some((signature, input))
         }
         None => None,
     };
@@ -127,7 +135,8 @@ async fn wrap(
     Ok(())
 }
 
-/// Signs at this node if the topic is gone, or if its leader is busy or does not answer.
+/// Fetches a signature from the leader of the topic. It signs at this node instead if the topic is gone, or
+/// if its leader is busy or does not answer.
 async fn fetch_signature(
     service: &QueueService,
     topic: String,
@@ -137,6 +146,7 @@ async fn fetch_signature(
     let node = service.node();
     let certificate = input.certificate.clone();
     let request = SignRequest { topic, certificate, hash: input.hash.clone() };
+
     match timeout(FETCH_TIMEOUT, Box::pin(at_leader(service, request))).await {
         // A slice would keep the buffer of the connection in the cache.
         Ok(Ok(signature)) => Some(Bytes::copy_from_slice(&signature)),
@@ -152,6 +162,7 @@ pub(in crate::service) async fn sign_in(
     // A slice would keep the buffer of the connection in the cache.
     let hash = Bytes::copy_from_slice(&call.hash);
     let input = SignatureInput { certificate: call.certificate, hash };
+
     let signature =
         node.notifier.sign_unless_busy(&node.quotas.party_of(&call.topic), &input).await;
     signature.ok_or_else(|| {
@@ -174,6 +185,7 @@ pub(in crate::service) fn sign_ahead(service: &QueueService, published: &Publish
     let node = service.node();
     let subject = message.headers.iter().find(|header| header.name == SUBJECT);
     let body = message.body_for("sqs");
+
     let notification = SnsNotification {
         message_id: message_uuid(node.cluster_id().unwrap_or_default(), sent_ms, id),
         topic_arn: topic_arn(&attributes.arn, DEFAULT_REGION, topic),

@@ -1,8 +1,11 @@
 //! Receives. A receive leases messages to a consumer, and may wait for them in a long poll.
 //!
+//! The messages are leased in one of three ways, and all three end in [`deliver`]:
+//!
 //! ```text
-//!  a call: wait for messages ─┬─> lease ───────────────┬─> deliver: read them, and give each call its own
-//!  a group of calls ──────────┘   or a send has leased ┘
+//!  one call ──> wait for messages ─┬─> propose a receive ─────────────┬─> deliver: read the messages,
+//!                                  └─> a send has piggybacked one ────┤   and give each call its own
+//!  a batch of calls (never waits) ───> propose one receive per call ──┘
 //! ```
 //!
 //! A long poll waits at the leader of the queue's shard, because the leader sees new messages
@@ -23,14 +26,12 @@ use tercet_queue_core::{
     Attributes, Command, LeasedMessage, QueueId, QueueMachine, Refusal, Reply,
 };
 use tercet_replica::limits::MAX_WRITE_PAUSE;
-use tercet_replica::{Commit, ProposeError, RaftGroup, View};
+use tercet_replica::{Commit, ProposeError, RaftGroup};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::service::error::{
-    ServiceError, ServiceRefusal, ServiceResult, ensure_honoured, flatten,
-};
-use crate::service::leader::merging::{Results, at_leader_merged};
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten};
+use crate::service::leader::batching::{Results, at_leader_batched};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::delivery::{
     ReplyBudget, Undelivered, messages_per_reply, read_messages,
@@ -57,15 +58,16 @@ const MAX_LATE_ATTEMPTS: u32 = 16;
 
 /// How long a receive waits for a tick. A tick is late only if very many leases end at once.
 const MAX_TICK_WAIT: Duration = Duration::from_millis(250);
-/// One tick ends the last lease of a message, and one moves it after the receive has passed it over.
+/// A dead letter needs two ticks: one ends its last lease, and one moves it after a receive has skipped it.
 const MAX_AWAITED_TICKS: u32 = 2;
 
+/// Runs a receive at the leader of its queue. This is the entry point on the node that was called.
 pub(in crate::service) async fn receive(
     service: &QueueService,
     call: ReceiveRequest,
 ) -> ServiceResult<ReceiveReply> {
     let request = call.request;
-    poll_until_closing(service, request, pin!(at_leader_merged(service, call))).await
+    poll_until_closing(service, request, pin!(at_leader_batched(service, call))).await
 }
 
 /// As [`receive_in`], for a call with `as_notifications`.
@@ -74,12 +76,15 @@ pub(in crate::service) async fn receive_notifications_in(
     call: ReceiveRequest,
 ) -> ServiceResult<ReceiveReply> {
     // Notifications are larger than their messages, and must fit into the reply.
-    ensure_honoured(
-        call.max_messages <= MAX_RECEIVED_MESSAGES,
-        "a receive with as_notifications takes at most 10 messages",
-    )?;
+    if call.max_messages > MAX_RECEIVED_MESSAGES {
+        let reason = "a receive with as_notifications takes at most 10 messages";
+        return Err(ServiceRefusal::FieldUnusable.because(reason));
+    }
+
     let queue = call.queue.clone();
     let mut reply = receive_in(leader, call).await?;
+
+    // If the wrapping fails or is cancelled, the guard returns the messages to the queue.
     let undelivered = Undelivered::new(leader.service, queue.clone(), reply.messages.clone());
     let reader = NotificationReader { queue: &queue, region: DEFAULT_REGION, server_url: None };
     wrap_in_notifications(leader.service, reader, &mut reply.messages).await?;
@@ -88,7 +93,8 @@ pub(in crate::service) async fn receive_notifications_in(
     let mut budget = ReplyBudget::default();
     let fitting = reply.messages.iter().take_while(|it| budget.try_reserve(*it)).count().max(1);
     if fitting < reply.messages.len() {
-        drop(Undelivered::new(leader.service, queue, reply.messages.split_off(fitting)));
+        let excess = reply.messages.split_off(fitting);
+        drop(Undelivered::new(leader.service, queue, excess));
     }
     Ok(reply)
 }
@@ -105,16 +111,20 @@ pub(in crate::service) async fn poll_until_closing<R: Default>(
         service.node().shutdown().closing().await;
         sleep(CLOSING_GRACE).await;
     };
+
     tokio::select! {
         biased;
         answer = poll => answer,
-        () = closed => match request.filter(|request| request.session != 0) {
-            Some(_) => Err(ServiceError::unknown("the node is stopping")),
-            None => Ok(R::default()),
+        () = closed => match request {
+            Some(request) if request.session != 0 => {
+                Err(ServiceError::unknown("the node is stopping"))
+            }
+            _ => Ok(R::default()),
         },
     }
 }
 
+/// Runs a single receive at the leader. It may wait for messages.
 pub(in crate::service) async fn receive_in(
     leader: ShardLeader<'_>,
     call: ReceiveRequest,
@@ -124,7 +134,7 @@ pub(in crate::service) async fn receive_in(
     let chaos = service.duplicates().map(|duplicates| (duplicates, call.queue.clone()));
 
     let mut messages = match take_messages(leader, call).await {
-        // A stopping node has transferred its leadership.
+        // A stopping node has transferred its leadership. Its long polls end empty instead of failing.
         Err(ServiceError::NotLeader { .. })
             if is_poll && service.node().shutdown().is_announced() =>
         {
@@ -139,16 +149,19 @@ pub(in crate::service) async fn receive_in(
     Ok(ReceiveReply { messages })
 }
 
-/// As [`receive_in`], for a group of calls. It serves as many as there are messages for, and never waits.
-pub(in crate::service) async fn receive_together(
+/// As [`receive_in`], for a batch of calls. It never waits. It serves as many calls as there are ready
+/// messages for, and the others are retried unbatched.
+pub(in crate::service) async fn receive_batch_in(
     leader: ShardLeader<'_>,
     queue: QueueId,
     calls: &[ReceiveRequest],
 ) -> ServiceResult<Results<ReceiveRequest>> {
     let ShardLeader { service, shard } = leader;
-    let wanted = calls.iter().fold(0, |sum: u32, call| sum.saturating_add(call.max_messages));
+
+    let wanted = calls.iter().map(|call| call.max_messages).fold(0, u32::saturating_add);
     let ready = shard.with_machine(|machine| machine.ready(queue))?.unwrap_or(0);
-    // Large messages do not fit into one reply.
+
+    // If the messages are too large for one reply, all calls are retried unbatched.
     if messages_to_lease(shard, queue, wanted)? < wanted {
         return Ok(Vec::new());
     }
@@ -158,13 +171,13 @@ pub(in crate::service) async fn receive_together(
     let commands = receive_commands(queue, calls, reservation.count());
     let leases = lease(leader, RequestId::NONE, commands).await?;
     drop(reservation);
-    let Some(leases) = leases else { return Ok(Vec::new()) };
 
+    let Some(leases) = leases else { return Ok(Vec::new()) };
     let replies = deliver(leader, queue, calls, leases).await?;
-    Ok(replies.into_iter().map(result_in_group).collect())
+    Ok(replies.into_iter().map(result_in_batch).collect())
 }
 
-/// The commands of the first calls of a group, as many as `ready` messages suffice for.
+/// The commands for the first calls of a batch, as many as it takes to use up `ready` messages.
 fn receive_commands(queue: QueueId, calls: &[ReceiveRequest], ready: u64) -> Vec<Command> {
     let mut commands = Vec::with_capacity(calls.len());
     let mut requested = 0;
@@ -180,11 +193,12 @@ fn receive_commands(queue: QueueId, calls: &[ReceiveRequest], ready: u64) -> Vec
     commands
 }
 
-/// A call without messages has no result, and goes on alone.
-fn result_in_group(messages: Vec<Message>) -> Option<ServiceResult<ReceiveReply>> {
+/// A call that got no messages has no result, and is retried unbatched.
+fn result_in_batch(messages: Vec<Message>) -> Option<ServiceResult<ReceiveReply>> {
     if messages.is_empty() { None } else { Some(Ok(ReceiveReply { messages })) }
 }
 
+/// Adds a receive to the request counters of its queue.
 pub(in crate::service) fn count_receive(
     ShardLeader { service, shard }: ShardLeader<'_>,
     queue: QueueId,
@@ -194,13 +208,15 @@ pub(in crate::service) fn count_receive(
     service.node().request_counters().count(shard.id(), queue.0, receive);
 }
 
-/// The usual receive of an AWS SDK has a key and finds messages. It runs in the task of its caller: if that goes away,
-/// the messages stay leased for the retry. Any other receive gets a task of its own.
+/// Leases and reads the messages for one call.
 async fn take_messages(
     leader: ShardLeader<'_>,
     call: ReceiveRequest,
 ) -> ServiceResult<Vec<Message>> {
     let mut receive = Receive::new(leader, call).await?;
+
+    // Fast path: the usual receive of an AWS SDK has an idempotency key, and finds messages at once. It
+    // can run in the caller's task, because if that is cancelled, the messages stay leased for the retry.
     if receive.request == RequestId::NONE && receive.key.is_some() {
         let without_waiting = poll_fn(|_| Poll::Ready(()));
         let messages = receive.take(leader, without_waiting).await?;
@@ -208,11 +224,12 @@ async fn take_messages(
             return Ok(receive.finish(leader, messages));
         }
     }
+
     take_in_task(leader, receive).await
 }
 
-/// A waiter must be polled promptly, and the caller's task may be busy with other calls. Also, the messages of a
-/// caller that is gone have to return to the queue.
+/// Runs a receive in a task of its own, for two reasons. A waiter must be polled promptly, and the caller's
+/// task may be busy with other calls. And if the caller is cancelled, its messages must return to the queue.
 async fn take_in_task(
     leader: ShardLeader<'_>,
     mut receive: Receive,
@@ -220,6 +237,7 @@ async fn take_in_task(
     let (mut reply, replied) = oneshot::channel();
     let service = leader.service.clone();
     let shard = leader.shard.clone();
+
     tercet_runtime::spawn(async move {
         let mut closing = pin!(service.node().shutdown().closing());
         let mut is_closing = false;
@@ -227,17 +245,22 @@ async fn take_in_task(
             is_closing = is_closing || closing.as_mut().poll(context).is_ready();
             if is_closing { Poll::Ready(()) } else { reply.poll_closed(context) }
         });
+
         let leader = ShardLeader { service: &service, shard: &shard };
         let received = receive.take(leader, cancelled).await;
         let received = received.map(|messages| receive.finish(leader, messages));
-        let queue = (!receive.is_repeatable()).then_some(receive.call.queue);
-        // If the caller is gone, dropping the messages returns them to the queue.
-        let _ = reply
-            .send(received.map(|messages| Undelivered::returning_to(service, queue, messages)));
+
+        // If the caller is gone, the messages are dropped here. They then return to the queue, unless a
+        // retry can get them.
+        let queue = if receive.is_repeatable() { None } else { Some(receive.call.queue) };
+        let received = received.map(|messages| Undelivered::returning_to(service, queue, messages));
+        let _ = reply.send(received);
     });
 
-    let lost = || Err(ServiceError::unknown("the receive ended without an answer"));
-    Ok(replied.await.unwrap_or_else(|_| lost())?.deliver())
+    match replied.await {
+        Ok(received) => Ok(received?.deliver()),
+        Err(_) => Err(ServiceError::unknown("the receive ended without an answer")),
+    }
 }
 
 /// A receive at the leader, with the defaults of its queue filled in.
@@ -253,7 +276,7 @@ struct Receive {
     lease_ms: u64,
     wait: Duration,
     until: Instant,
-    /// It gets the messages of its first attempt again, so it does not wait for ready ones.
+    /// Whether this is a retry that gets the messages of its first attempt again, and so need not wait.
     is_repeat: bool,
 }
 
@@ -268,7 +291,7 @@ impl Receive {
         let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
         let max_count = call.max_messages as usize;
         count_receive(leader, queue, &call);
-        leader.service.node().consumers.record_receive((shard.id(), queue), &call.consumer);
+        leader.service.node().consumers.record_receive(shard.id(), queue, &call.consumer);
 
         let key = IdempotencyKey::parse(&call.idempotency_key)?;
         let is_valid = (1..=MAX_MESSAGES_PER_CALL).contains(&max_count);
@@ -277,6 +300,7 @@ impl Receive {
             // The queue is gone, and the state machine refuses the command.
             None => QueueDefaults::of(&Attributes::default()),
         })?;
+
         let wait_ms = if is_valid { call.wait_ms.unwrap_or(defaults.wait_ms) } else { 0 };
         let wait = Duration::from_millis(wait_ms.into());
         let until = Instant::now() + wait;
@@ -287,10 +311,13 @@ impl Receive {
         } else {
             call.max_messages
         };
-        let is_repeat = match key.filter(|_| !call.first_attempt) {
-            Some(key) => is_repeated_receive(shard, queue, key).boxed().await?,
-            None => false,
+        let is_repeat = match key {
+            Some(key) if !call.first_attempt => {
+                is_repeated_receive(shard, queue, key).boxed().await?
+            }
+            _ => false,
         };
+
         let lease_ms = call.lease_ms.unwrap_or(defaults.lease_ms);
         Ok(Self { call, queue, request, key, is_valid, count, lease_ms, wait, until, is_repeat })
     }
@@ -309,6 +336,8 @@ impl Receive {
     ) -> ServiceResult<Vec<Message>> {
         let ShardLeader { service, shard } = leader;
         let Self { queue, request, count, until, .. } = *self;
+
+        // A retry with a request id gets the messages of its first attempt.
         if request != RequestId::NONE
             && let Some(Reply::Received { deliveries, .. }) = shard.cached_reply(request)
         {
@@ -321,60 +350,88 @@ impl Receive {
         service.waiters().listen_to(shard);
         let waiter = service.waiters().join(shard.id(), queue);
 
-        let mut ticks = 0..MAX_AWAITED_TICKS;
-        let mut attempts = Attempts::default();
+        let mut awaited_ticks = 0;
+        let mut late_attempts = LateAttempts::default();
         loop {
+            // Wait until it is worth proposing, or until a send has proposed for this call.
             let wait_result = if std::mem::take(&mut is_repeat) {
                 WaitResult::Propose(None)
             } else {
                 waiter.wait(&source, count, until, &mut cancelled).await?
             };
 
-            let leases = match wait_result {
-                WaitResult::NoMessages => {
-                    if ticks.next().is_some() && wait_for_tick(shard, queue).await {
-                        continue;
-                    }
-                    if !shard.with_machine(|machine| machine.is_at_in_flight_limit(queue))? {
-                        return Ok(Vec::new());
-                    }
-                    Err(Refusal::TooManyLeased.into())
-                }
-                WaitResult::Piggybacked(receives, _reservation) => {
-                    piggybacked_leases(shard, receives).await
-                }
-                WaitResult::Propose(_reservation) => {
-                    lease(leader, request, vec![command.clone()]).await
-                }
-            };
-
-            match leases {
-                Ok(Some(leases)) => {
+            let outcome = self.try_lease(leader, wait_result, &command, &mut awaited_ticks).await;
+            match outcome {
+                Ok(LeaseOutcome::Granted(leases)) => {
                     let mut replies =
                         deliver(leader, queue, std::slice::from_ref(&self.call), leases).await?;
                     return Ok(replies.pop().unwrap_or_default());
                 }
-                // Another receive took the messages first, or the sends added no ready message. A
-                // call without a request id waits again. A call with one ends here, because any
-                // reply uses up the id.
-                Ok(None) if request == RequestId::NONE && attempts.allow_another(until) => {}
-                Ok(None) => {
-                    wait_for_tick(shard, queue).await;
-                    return Ok(Vec::new());
+                Ok(LeaseOutcome::TickApplied) => {}
+                Ok(LeaseOutcome::NoMessages) => return Ok(Vec::new()),
+                Ok(LeaseOutcome::Missed) => {
+                    // A call without a request id waits again. A call with one ends here, because
+                    // any reply uses up the id.
+                    let waits_again =
+                        request == RequestId::NONE && late_attempts.allow_another(until);
+                    if !waits_again {
+                        wait_for_tick(shard, queue).await;
+                        return Ok(Vec::new());
+                    }
                 }
                 Err(error) if error.is_refusal(Refusal::TooManyLeased) => {
                     leader.record_limit(&command, &error);
                     if self.wait.is_zero() {
                         return Err(error);
                     }
-                    // A long poll waits for room, unless a reply has used up its request id.
-                    if !(shard.is_new(request) && pause(until, &mut cancelled).await) {
+
+                    // A long poll waits for the number in flight to fall, unless a reply has used up its
+                    // request id.
+                    if !shard.is_new(request) || !pause(until, &mut cancelled).await {
                         return Ok(Vec::new());
                     }
                 }
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Leases the messages that a wait has found. Until the leases are granted, the reservation of the
+    /// wait keeps other waiters from proposing for the same messages.
+    ///
+    /// Refuses: as `Command::Receive`. `TooManyLeased` also if the wait has ended at that limit.
+    async fn try_lease(
+        &self,
+        leader: ShardLeader<'_>,
+        wait_result: WaitResult<'_>,
+        command: &Command,
+        awaited_ticks: &mut u32,
+    ) -> ServiceResult<LeaseOutcome> {
+        let shard = leader.shard;
+
+        let leases = match wait_result {
+            WaitResult::NoMessages => {
+                // A lease that has run out makes its message ready only with the next tick.
+                if *awaited_ticks < MAX_AWAITED_TICKS {
+                    *awaited_ticks += 1;
+                    if wait_for_tick(shard, self.queue).await {
+                        return Ok(LeaseOutcome::TickApplied);
+                    }
+                }
+
+                if shard.with_machine(|machine| machine.is_at_in_flight_limit(self.queue))? {
+                    return Err(Refusal::TooManyLeased.into());
+                }
+                return Ok(LeaseOutcome::NoMessages);
+            }
+            WaitResult::Piggybacked(receives, _reservation) => {
+                piggybacked_leases(shard, receives).await?
+            }
+            WaitResult::Propose(_reservation) => {
+                lease(leader, self.request, vec![command.clone()]).await?
+            }
+        };
+        Ok(leases.map_or(LeaseOutcome::Missed, LeaseOutcome::Granted))
     }
 
     /// Counts the receive if it is empty.
@@ -385,6 +442,17 @@ impl Receive {
         }
         messages
     }
+}
+
+/// The result of [`Receive::try_lease`].
+enum LeaseOutcome {
+    Granted(GrantedLeases),
+    /// Another receive took the messages first, or the sends added no ready message.
+    Missed,
+    /// The wait found no messages, but a tick may have made some ready since.
+    TickApplied,
+    /// The wait has ended without messages.
+    NoMessages,
 }
 
 /// The queue that a receive waits for.
@@ -398,12 +466,14 @@ impl MessageSource for QueueSource<'_> {
         if !self.shard.is_leader() {
             return Err(self.shard.leader().into());
         }
+
         // An earlier attempt with the same request id may be applied while this one waits. The
         // messages that it leased are no longer ready, so this attempt must be proposed at once to
         // get the same reply.
         if !self.receive.is_valid || !self.shard.is_new(self.receive.request) {
             return Ok(ReadyMessages::Propose);
         }
+
         // If the queue is gone, the state machine refuses the command under the request id.
         let ready = self.shard.with_machine(|machine| machine.ready(self.receive.queue))?;
         Ok(ready.map_or(ReadyMessages::Propose, ReadyMessages::Count))
@@ -412,8 +482,10 @@ impl MessageSource for QueueSource<'_> {
     fn standing_receive(&self) -> Option<StandingReceive> {
         let Receive { key, request, count, lease_ms, .. } = *self.receive;
         let is_lease_long = Duration::from_millis(lease_ms) >= MIN_STANDING_LEASE;
-        (request == RequestId::NONE && is_lease_long)
-            .then(|| StandingReceive::new(count, lease_ms, key))
+        if request != RequestId::NONE || !is_lease_long {
+            return None;
+        }
+        Some(StandingReceive::new(count, lease_ms, key))
     }
 
     fn applied(&self) -> watch::Receiver<u64> {
@@ -444,14 +516,16 @@ impl QueueDefaults {
 
 /// Counts the commands that a receive has proposed after the end of its wait.
 #[derive(Default)]
-struct Attempts {
-    late: u32,
+struct LateAttempts {
+    count: u32,
 }
 
-impl Attempts {
+impl LateAttempts {
     fn allow_another(&mut self, until: Instant) -> bool {
-        self.late += u32::from(Instant::now() >= until);
-        self.late <= MAX_LATE_ATTEMPTS
+        if Instant::now() >= until {
+            self.count += 1;
+        }
+        self.count <= MAX_LATE_ATTEMPTS
     }
 }
 
@@ -470,7 +544,7 @@ struct GrantedLeases {
     commit: Commit,
     /// When that command was proposed.
     began: std::time::Instant,
-    /// Whether a command has passed over a dead letter, which the next tick moves.
+    /// Whether a command has skipped a dead letter, which the next tick moves.
     needs_tick: bool,
 }
 
@@ -517,8 +591,8 @@ async fn lease(
     GrantedLeases::new(replies, commit, began)
 }
 
-/// As [`lease`], for the receives that sends have proposed for one call. If any has leased messages, the errors of the
-/// others are ignored.
+/// As [`lease`], for the receives that sends have piggybacked for one call. If any of them has leased
+/// messages, the errors of the others are ignored.
 async fn piggybacked_leases(
     shard: &RaftGroup<QueueMachine>,
     receives: Vec<ProposedReceive>,
@@ -544,7 +618,7 @@ async fn piggybacked_leases(
         None => Ok(None),
     };
     if let Ok(Some(leases)) = leases {
-        // All are for the one call.
+        // All commands belong to the same call.
         let counts = vec![leases.deliveries.len()];
         return Ok(Some(GrantedLeases { counts, ..leases }));
     }
@@ -564,10 +638,12 @@ async fn deliver(
 ) -> ServiceResult<Vec<Vec<Message>>> {
     let ShardLeader { service, shard } = leader;
     let node = service.node();
+
     let messages = read_messages(leader, queue, &leases.deliveries).await?;
     record_receives(node.replica(), &calls[0].queue, &messages, leases.commit, leases.began);
-    service.taps().record((shard.id(), queue), &messages);
+    service.taps().record(shard.id(), queue, &messages);
 
+    // Split the messages among the calls, in the order of their commands.
     let mut messages = messages.into_iter();
     let mut deliveries = leases.deliveries.as_slice();
     let mut replies = Vec::with_capacity(leases.counts.len());
@@ -576,7 +652,7 @@ async fn deliver(
         let found = count_of_deliveries(messages.as_slice(), own);
         replies.push(messages.by_ref().take(found).collect());
 
-        node.consumers.record_receive((shard.id(), queue), &call.consumer);
+        node.consumers.record_receive(shard.id(), queue, &call.consumer);
         node.consumers.record_deliveries(shard, queue, &call.consumer, own);
     }
 
@@ -587,7 +663,8 @@ async fn deliver(
     Ok(replies)
 }
 
-/// How many of the first `messages` belong to `deliveries`. Those that have gone meanwhile are missing.
+/// How many of the first `messages` belong to `deliveries`. It may be fewer than there are deliveries,
+/// because a message can be deleted or expire between its lease and the read.
 fn count_of_deliveries(messages: &[Message], deliveries: &[LeasedMessage]) -> usize {
     let mut rest = messages.iter().peekable();
     deliveries
@@ -597,12 +674,16 @@ fn count_of_deliveries(messages: &[Message], deliveries: &[LeasedMessage]) -> us
 }
 
 /// Waits until ticks have handled the leases that have ended by now, and the dead letters that a
-/// receive has passed over. Returns whether there were any, and the wait was successful.
+/// receive has skipped. Returns `true` if there were any, and they were handled in time.
 async fn wait_for_tick(shard: &RaftGroup<QueueMachine>, queue: QueueId) -> bool {
-    let due =
-        shard.read_stale(|view| view.machine.has_due_lease(queue, view.now).then_some(view.now));
-    let Ok(Some(now)) = due else { return false };
-    let (mut applied, until) = (shard.applied_index(), Instant::now() + MAX_TICK_WAIT);
+    let read = shard.read_stale(|view| (view.now, view.machine.has_due_lease(queue, view.now)));
+    let Ok((now, has_due_lease)) = read else { return false };
+    if !has_due_lease {
+        return false;
+    }
+
+    let mut applied = shard.applied_index();
+    let until = Instant::now() + MAX_TICK_WAIT;
     loop {
         applied.mark_unchanged();
         if !shard.with_machine(|machine| machine.has_due_lease(queue, now)).unwrap_or(false) {
@@ -614,16 +695,20 @@ async fn wait_for_tick(shard: &RaftGroup<QueueMachine>, queue: QueueId) -> bool 
     }
 }
 
+/// Whether the queue remembers an earlier receive with this idempotency key.
 async fn is_repeated_receive(
     shard: &RaftGroup<QueueMachine>,
     queue: QueueId,
     key: IdempotencyKey,
 ) -> ServiceResult<bool> {
-    let find =
-        |view: &View<'_, QueueMachine>| view.machine.is_repeated_receive(view.rows, queue, key);
-    // An active leader has applied every acknowledged receive. A round trip to the followers before
-    // each receive would let the consumers fall behind the senders.
-    flatten(if shard.is_active_leader() { shard.read_stale(find) } else { shard.read(find).await })
+    // An active leader has applied every acknowledged receive, so it reads locally. A round trip to the
+    // followers before each receive would let the consumers fall behind the senders.
+    let read = if shard.is_active_leader() {
+        shard.read_stale(|view| view.machine.is_repeated_receive(view.rows, queue, key))
+    } else {
+        shard.read(|view| view.machine.is_repeated_receive(view.rows, queue, key)).await
+    };
+    flatten(read)
 }
 
 /// How many messages a receive leases if the requested number could exceed a reply. The mean size

@@ -21,8 +21,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::service::access::data_keys::NO_DATA_KEY;
-use crate::service::convert::{new_message, stored_body};
-use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, ensure_honoured};
+use crate::service::convert::{new_message, stored_body, wire_message_attribute};
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::leader::leader_call::WithAuthor;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::cron::{due_after, timestamp};
@@ -30,7 +30,7 @@ use crate::service::parts::matchers::run_on;
 use crate::service::state::QueueService;
 use crate::sns::uuid_of;
 
-/// Of the due times that are later than this, only the first is sent.
+/// After an outage, due times that are overdue by more than this are skipped, except for the first.
 const MAX_CATCH_UP_MS: u64 = 3_600_000;
 /// The schedules of one queue that run at once.
 const MAX_RUNS_PER_ROUND: usize = 32;
@@ -41,14 +41,12 @@ const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 
 /// Errors: `NotApplied` while this node lacks the schedule's data key.
 fn wire_schedule(service: &QueueService, schedule: &Schedule) -> ServiceResult<wire::Schedule> {
-    let opened = service.node().data_keys.open(&schedule.body);
-    let opened = opened.ok_or_else(|| ServiceError::not_applied(NO_DATA_KEY))?;
+    let Some(opened) = service.node().data_keys.open(&schedule.body) else {
+        return Err(ServiceError::not_applied(NO_DATA_KEY));
+    };
+
     let (body, attributes) = schedule.split_body(opened);
-    let attributes = attributes.into_iter().map(|it| MessageAttribute {
-        name: it.name,
-        data_type: it.data_type,
-        value: it.value,
-    });
+    let attributes = attributes.into_iter().map(wire_message_attribute);
     let Schedule { name, cron, time_zone, group, .. } = schedule.clone();
     Ok(wire::Schedule { name, cron, time_zone, body, attributes: attributes.collect(), group })
 }
@@ -61,17 +59,19 @@ fn message_for(
 ) -> ServiceResult<NewMessage> {
     let wire::Schedule { name, body, attributes, group, .. } = schedule;
     let uuid = uuid_of(&format!("{queue}/{name}/{}", due.0));
-    let fill = |text: &str| {
-        let due_at = timestamp(due).to_string();
-        Bytes::from(text.replace("<tercet.due-at>", &due_at).replace("<tercet.uuid>", &uuid))
+    let body = match str::from_utf8(&body) {
+        Ok(text) => fill_placeholders(text, due, &uuid),
+        Err(_) => body,
     };
-    let body = str::from_utf8(&body).map_or_else(|_| body.clone(), fill);
+
     let mut message = wire::NewMessage { body, attributes, ..wire::NewMessage::default() };
     if is_fifo(queue) {
-        (message.group, message.dedup_id) = (if group.is_empty() { name } else { group }, uuid);
+        message.group = if group.is_empty() { name } else { group };
+        message.dedup_id = uuid;
     } else {
         message.tenant = group;
     }
+
     let has_mode = message.attributes.iter().any(|attribute| attribute.name == UNIQUE_MODE);
     let mut message = new_message(message, is_fifo(queue))?;
     // Otherwise a run could overlap with the one before it.
@@ -81,24 +81,36 @@ fn message_for(
     Ok(message)
 }
 
+fn fill_placeholders(text: &str, due: TimestampMs, uuid: &str) -> Bytes {
+    let due_at = timestamp(due).to_string();
+    Bytes::from(text.replace("<tercet.due-at>", &due_at).replace("<tercet.uuid>", uuid))
+}
+
+/// Creates or replaces a schedule. Refuses: `ValueMissing`, `FieldUnusable`, `ScheduleInvalid`.
 pub(in crate::service) async fn put_schedule_in(
     leader: ShardLeader<'_>,
     WithAuthor { call, author }: WithAuthor<PutScheduleRequest>,
 ) -> ServiceResult<PutScheduleReply> {
     let shard = leader.shard;
     let mut given = call.schedule.ok_or(ServiceRefusal::ValueMissing)?;
-    let has_time = given.attributes.iter().any(|attribute| attribute.name == DELIVER_AT);
-    ensure_honoured(!has_time, "a schedule cannot have the attribute tercet.deliver-at")?;
-    ensure_honoured(given.attributes.len() <= 10, "a schedule has at most 10 attributes")?;
+    if given.attributes.iter().any(|attribute| attribute.name == DELIVER_AT) {
+        let reason = "a schedule cannot have the attribute tercet.deliver-at";
+        return Err(ServiceRefusal::FieldUnusable.because(reason));
+    }
+    if given.attributes.len() > 10 {
+        return Err(ServiceRefusal::FieldUnusable.because("a schedule has at most 10 attributes"));
+    }
     if given.time_zone.is_empty() {
         given.time_zone = "UTC".to_owned();
     }
+
     let (queue, _) = leader.resolve_ids(&call.queue, None).await?;
     let now = shard.read_stale(|view| view.now)?;
-    let next = find_due_time(leader.service, &call.queue, &given, now, now).await?;
-    let never =
-        || ServiceRefusal::ScheduleInvalid.because(format!("{:?} is never due", given.cron));
-    let next = next.ok_or_else(never)?;
+    let Some(next) = find_due_time(leader.service, &call.queue, &given, now, now).await? else {
+        let reason = format!("{:?} is never due", given.cron);
+        return Err(ServiceRefusal::ScheduleInvalid.because(reason));
+    };
+
     let wire::Schedule { name, cron, time_zone, body, attributes, group } = given.clone();
     let (body, attribute_bytes) = stored_body(body, attributes);
     let schedule = Schedule {
@@ -111,17 +123,19 @@ pub(in crate::service) async fn put_schedule_in(
         next: Some(next),
         last: None,
         revision: 0,
-        is_held: false,
+        is_suspended: false,
         skips_next: false,
         is_paused: false,
         sealed_size: None,
         creator: author.creator(),
     };
     let command = Command::PutSchedule { queue, schedule };
+
+    // The placeholders are shorter than what replaces them, so the size of a real message is checked too.
     command.check_sizes()?;
-    // The placeholders are shorter than what replaces them.
     let message = message_for(&call.queue, given, next)?;
     shard.with_machine(|machine| machine.check_scheduled_size(queue, &message))??;
+
     leader.propose_change(RequestId::NONE, &command).await?;
     Ok(PutScheduleReply { next_ms: next.0 })
 }
@@ -132,19 +146,28 @@ pub(in crate::service) async fn list_schedules_in(
 ) -> ServiceResult<ListSchedulesReply> {
     let shard = leader.shard;
     let (queue, _) = leader.resolve_ids(&call.queue, None).await?;
-    let status = |schedule: &Schedule| {
-        Ok(ScheduleStatus {
-            schedule: Some(wire_schedule(leader.service, schedule)?),
-            next_ms: schedule.next.filter(|_| !schedule.is_paused).map_or(0, |time| time.0),
-            paused: schedule.is_paused,
-            last_ms: schedule.last.map_or(0, |time| time.0),
-        })
-    };
     let stored: Vec<_> =
         shard.read(|view| view.machine.schedules(queue).cloned().collect()).await?;
-    let listed = stored.iter().filter(|schedule| schedule.name > call.after);
-    let schedules = listed.map(status).collect::<ServiceResult<_>>()?;
+
+    let mut schedules = Vec::new();
+    for schedule in stored.iter().filter(|schedule| schedule.name > call.after) {
+        schedules.push(schedule_status(leader.service, schedule)?);
+    }
     Ok(ListSchedulesReply { schedules, next: String::new() })
+}
+
+fn schedule_status(service: &QueueService, schedule: &Schedule) -> ServiceResult<ScheduleStatus> {
+    let next_ms = match schedule.next {
+        Some(next) if !schedule.is_paused => next.0,
+        _ => 0,
+    };
+
+    Ok(ScheduleStatus {
+        schedule: Some(wire_schedule(service, schedule)?),
+        next_ms,
+        paused: schedule.is_paused,
+        last_ms: schedule.last.map_or(0, |time| time.0),
+    })
 }
 
 pub(in crate::service) async fn delete_schedule_in(
@@ -162,22 +185,27 @@ pub(in crate::service) async fn pause_schedule_in(
 ) -> ServiceResult<PauseScheduleReply> {
     let (queue, request) = leader.resolve_ids(&call.queue, None).await?;
     let name = call.name;
+
     let command = if call.paused {
         Command::PauseSchedule { queue, name }
     } else {
         let (schedule, now) = read_schedule(leader, queue, &name).await?;
         let former = schedule.next.unwrap_or(now);
         let definition = wire_schedule(leader.service, &schedule)?;
-        let next = match former > now {
-            true => Some(former),
-            false => find_due_time(leader.service, &call.queue, &definition, former, now).await?,
+        // The due times that have passed during the pause are skipped.
+        let next = if former > now {
+            Some(former)
+        } else {
+            find_due_time(leader.service, &call.queue, &definition, former, now).await?
         };
         Command::ResumeSchedule { queue, name, revision: schedule.revision, next }
     };
+
     leader.propose_change(request, &command).await?;
     Ok(PauseScheduleReply {})
 }
 
+/// Sends the message of a schedule now, whatever its due time.
 pub(in crate::service) async fn run_schedule_in(
     leader: ShardLeader<'_>,
     call: RunScheduleRequest,
@@ -185,10 +213,13 @@ pub(in crate::service) async fn run_schedule_in(
     let (queue, request) = leader.resolve_ids(&call.queue, None).await?;
     leader.shard.check_disk_space().map_err(ServiceError::not_applied)?;
     let (schedule, now) = read_schedule(leader, queue, &call.name).await?;
+
     // Due times are whole seconds. This run must not get the UUID of one.
-    let time = now.plus(now.0.is_multiple_of(1_000).into());
+    let time = if now.0.is_multiple_of(1_000) { now.plus(1) } else { now };
+
     let messages = vec![message_for(&call.queue, wire_schedule(leader.service, &schedule)?, time)?];
     let command = Command::send(queue, IdempotencyKey::parse(&call.idempotency_key)?, messages);
+
     match leader.propose(request, &command).await?.reply {
         Reply::Sent { ids, sent, duplicates, .. } => Ok(RunScheduleReply {
             id: ids.first().map_or(0, |id| id.0),
@@ -212,30 +243,46 @@ async fn read_schedule(
     Ok((schedule?, now))
 }
 
-/// Tries each schedule of a shard once that is due now. Returns whether any has moved on.
+/// Tries each due schedule of a shard once. Returns whether any has advanced to its next due time.
 pub(in crate::service) async fn run_due_schedules(
     service: &QueueService,
     shard: &RaftGroup<QueueMachine>,
 ) -> bool {
-    let mut has_moved_on = false;
-    for (queue, name) in due_queues(shard).map(|(_, queues)| queues).unwrap_or_default() {
+    let Some(DueQueues { queues, .. }) = due_queues(shard) else { return false };
+
+    let mut has_advanced = false;
+    for (queue, name) in queues {
         let runner = ScheduleRunner { service: service.clone(), shard: shard.clone(), queue, name };
         let Some((now, due)) = runner.due_schedules(&BTreeMap::new(), usize::MAX) else { continue };
         for schedule in &due {
-            let error = runner.send(schedule, now).await.err();
-            has_moved_on |= error.is_none_or(|error| error.is_refusal(Refusal::ScheduleNotDue));
+            has_advanced |= match runner.send(schedule, now).await {
+                Ok(()) => true,
+                // The queue's own task was faster.
+                Err(error) => error.is_refusal(Refusal::ScheduleNotDue),
+            };
         }
     }
-    has_moved_on
+    has_advanced
 }
 
-/// The time of a shard, and its queues with a schedule that is due then.
-fn due_queues(shard: &RaftGroup<QueueMachine>) -> Option<(TimestampMs, Vec<(QueueId, String)>)> {
+/// The queues of a shard that have a due schedule.
+struct DueQueues {
+    /// The time of the shard.
+    now: TimestampMs,
+    queues: Vec<(QueueId, String)>,
+}
+
+fn due_queues(shard: &RaftGroup<QueueMachine>) -> Option<DueQueues> {
     let is_restored = shard.is_restored();
     let read = shard.read_stale(|view| {
-        // The state machine learns of a restore only with the first command.
-        let queues = view.machine.queues_with_due_schedules(view.now).filter(|_| !is_restored);
-        (view.now, queues.map(|(id, name)| (id, name.to_owned())).collect())
+        let now = view.now;
+        // Schedules are suspended after a restore. The state machine learns that only with the first command.
+        if is_restored {
+            return DueQueues { now, queues: Vec::new() };
+        }
+
+        let due = view.machine.queues_with_due_schedules(now);
+        DueQueues { now, queues: due.map(|(id, name)| (id, name.to_owned())).collect() }
     });
     read.ok()
 }
@@ -245,11 +292,13 @@ pub(crate) async fn run_schedules(service: QueueService) {
     let mut tasks: BTreeMap<(ShardId, QueueId), JoinHandle<()>> = BTreeMap::new();
     loop {
         tasks.retain(|_, task| !task.is_finished());
+
         let mut wait_ms = 1_000;
         for shard in service.node().shards().into_iter().filter(RaftGroup::is_leader) {
-            let Some((now, queues)) = due_queues(&shard) else { continue };
+            let Some(DueQueues { now, queues }) = due_queues(&shard) else { continue };
             // Due times are whole seconds.
             wait_ms = wait_ms.min(1_000 - now.0 % 1_000);
+
             for (queue, name) in queues {
                 tasks.entry((shard.id(), queue)).or_insert_with(|| {
                     let runner = ScheduleRunner {
@@ -262,6 +311,7 @@ pub(crate) async fn run_schedules(service: QueueService) {
                 });
             }
         }
+
         sleep(Duration::from_millis(wait_ms)).await;
     }
 }
@@ -296,12 +346,14 @@ impl ScheduleRunner {
         let mut paused: BTreeMap<String, Instant> = BTreeMap::new();
         let mut round_size = MAX_RUNS_PER_ROUND;
         let mut has_reported_throttling = false;
+
         while self.shard.is_leader() {
             paused.retain(|_, until| Instant::now() < *until);
             let Some((now, due)) = self.due_schedules(&paused, round_size) else { return };
             if due.is_empty() && paused.is_empty() {
                 return;
             }
+
             let results = join_all(due.iter().map(|schedule| self.send(schedule, now))).await;
             round_size = MAX_RUNS_PER_ROUND;
             for (schedule, result) in due.iter().zip(&results) {
@@ -313,13 +365,15 @@ impl ScheduleRunner {
                     }
                     Err(error @ ServiceError::RateLimited { .. }) => {
                         round_size = 1;
-                        if !std::mem::replace(&mut has_reported_throttling, true) {
+                        if !has_reported_throttling {
+                            has_reported_throttling = true;
                             self.report_late(schedule, error);
                         }
                     }
                     Ok(()) | Err(_) => {}
                 }
             }
+
             if !results.iter().any(Result::is_ok) {
                 sleep(RETRY_PAUSE).await;
             }
@@ -333,19 +387,25 @@ impl ScheduleRunner {
         count: usize,
     ) -> Option<(TimestampMs, Vec<Schedule>)> {
         let read = self.shard.read_stale(|view| {
+            // The queue may have been deleted, or have migrated.
+            if view.machine.queue_id(&self.name) != Some(self.queue) {
+                return None;
+            }
+
             let schedules = view.machine.schedules(self.queue);
             let due = schedules.filter(|it| it.is_due(view.now) && !paused.contains_key(&it.name));
             let mut due: Vec<_> = due.collect();
             due.sort_by_key(|schedule| schedule.next);
-            let is_here = view.machine.queue_id(&self.name) == Some(self.queue);
-            is_here.then(|| (view.now, due.into_iter().take(count).cloned().collect()))
+            Some((view.now, due.into_iter().take(count).cloned().collect()))
         });
         read.ok().flatten()
     }
 
+    /// Sends the message of a due schedule, and sets its next due time, in one command.
     async fn send(&self, schedule: &Schedule, now: TimestampMs) -> ServiceResult<()> {
         let Self { service, shard, queue, name } = self;
         shard.check_disk_space().map_err(ServiceError::not_applied)?;
+
         let due = schedule.next.ok_or(Refusal::ScheduleNotDue)?;
         let after = due.max(TimestampMs(now.0.saturating_sub(MAX_CATCH_UP_MS)));
         let definition = wire_schedule(service, schedule)?;
@@ -355,6 +415,7 @@ impl ScheduleRunner {
             next: find_due_time(service, name, &definition, due, after).await?,
             message: message_for(name, definition, due)?,
         };
+
         let command = Command::RunSchedule { queue: *queue, run };
         ShardLeader { service, shard }.propose(RequestId::NONE, &command).await.map(drop)
     }

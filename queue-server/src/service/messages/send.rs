@@ -1,4 +1,7 @@
 //! Sends messages to a queue.
+//!
+//! A single call and a batch of calls take the same path: each call becomes one command, and the
+//! commands are proposed as one log entry.
 
 use tercet_machine::RequestId;
 use tercet_proto::queue::v1::*;
@@ -8,11 +11,12 @@ use tercet_replica::Commit;
 
 use crate::service::convert::new_message;
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::leader::merging::{Results, only_result};
+use crate::service::leader::batching::{Results, only_result};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::spans::SendSpans;
 use crate::service::metrics::request_counters::CountedRequest;
 
+/// Runs a single send at the leader, as a batch of one.
 pub(in crate::service) async fn send_in(
     leader: ShardLeader<'_>,
     mut call: SendRequest,
@@ -26,8 +30,8 @@ pub(in crate::service) async fn send_in(
     only_result(batch.propose(leader, request).await?)
 }
 
-/// As [`send_in`], for a group of calls.
-pub(in crate::service) async fn send_together(
+/// As [`send_in`], for a batch of calls.
+pub(in crate::service) async fn send_batch_in(
     leader: ShardLeader<'_>,
     queue: QueueId,
     calls: &[SendRequest],
@@ -39,6 +43,7 @@ pub(in crate::service) async fn send_together(
     batch.propose(leader, RequestId::NONE).await
 }
 
+/// Adds a send to the request counters of its queue.
 pub(in crate::service) fn count_send(leader: ShardLeader<'_>, queue: QueueId, call: &SendRequest) {
     let counters = leader.service.node().request_counters();
     counters.count(leader.shard.id(), queue.0, CountedRequest::send(call.messages.len()));
@@ -62,7 +67,8 @@ impl SendBatch {
         }
     }
 
-    /// `messages` are those of `call`, moved or shared.
+    /// Adds the command for `call`. Its `messages` are passed separately, so that a single call can move
+    /// them instead of cloning them.
     fn push(
         &mut self,
         call: &SendRequest,
@@ -80,6 +86,7 @@ impl SendBatch {
         Ok(())
     }
 
+    /// Proposes the batch, and returns the result of each call.
     async fn propose(
         self,
         leader: ShardLeader<'_>,
@@ -88,6 +95,7 @@ impl SendBatch {
         let ShardLeader { service, shard } = leader;
         shard.check_disk_space().map_err(ServiceError::not_applied)?;
 
+        // A waiting consumer gets a receive right behind this send, which saves it one commit.
         let applied = leader.propose_batch(request, self.commands, |proposed| {
             if proposed.may_receive {
                 service.waiters().piggyback_receive(shard, self.queue, self.message_count);
@@ -95,11 +103,14 @@ impl SendBatch {
         });
         let applied = applied.await;
 
-        let commit = applied.as_ref().ok().map(|(_, commit)| *commit);
-        let replies = applied.as_ref().map_or(&[][..], |(replies, _)| replies);
         for (index, spans) in self.spans.into_iter().enumerate() {
-            let is_sent = matches!(replies.get(index), Some(Reply::Sent { .. }));
-            spans.end(service.node().replica(), shard.id(), if is_sent { commit } else { None });
+            let commit = match &applied {
+                Ok((replies, commit)) if matches!(replies.get(index), Some(Reply::Sent { .. })) => {
+                    Some(*commit)
+                }
+                _ => None,
+            };
+            spans.end(service.node().replica(), shard.id(), commit);
         }
 
         let (replies, commit) = applied?;
@@ -111,6 +122,7 @@ fn send_reply(reply: Reply, commit: Commit) -> ServiceResult<SendReply> {
     let Reply::Sent { ids, duplicates, sequences, sent, .. } = reply else {
         return Err(reply.into());
     };
+
     Ok(SendReply {
         ids: ids.into_iter().map(|id| id.0).collect(),
         durability: Some(durability(commit)),

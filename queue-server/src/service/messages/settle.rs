@@ -1,4 +1,5 @@
-//! The calls that *settle* received messages: they delete them, or end or change their leases.
+//! The calls that *settle* received messages: they ack (delete) them, nack them, or change their leases.
+//! The public name of a nack is `Release`.
 //!
 //! gRPC repeats a call whose answer was lost. So `Ack` and `Release` succeed if what they ask for is
 //! already the case.
@@ -13,23 +14,25 @@ use tercet_queue_core::{
 
 use crate::service::convert::{SettleReply, SettleRequest, Settlement, receipt_result};
 use crate::service::error::{ServiceRefusal, ServiceResult, ensure_any_success};
-use crate::service::leader::merging::{Results, at_leader_merged, only_result};
+use crate::service::leader::batching::{Results, at_leader_batched, only_result};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::metrics::request_counters::CountedRequest;
 use crate::service::state::QueueService;
 
 /// What the repeat of a successful `Ack` finds.
 const ALREADY_DELETED: &[Refusal] = &[Refusal::MessageMissing];
-/// What the repeat of a successful `Release` finds.
-const ALREADY_RELEASED: &[Refusal] =
+/// What the repeat of a successful nack finds.
+const ALREADY_NACKED: &[Refusal] =
     &[Refusal::LeaseExpired, Refusal::ReceivedAgain, Refusal::MessageMissing];
 
+/// Deletes received messages.
+///
 /// Refuses: `ReceiptInvalid`, and with the refusal of a receipt if no message is deleted.
 pub(in crate::service) async fn ack(
     service: &QueueService,
     call: AckRequest,
 ) -> ServiceResult<AckReply> {
-    let reply = at_leader_merged(service, deletes_of(call)?).await?;
+    let reply = at_leader_batched(service, deletes_of(call)?).await?;
     Ok(AckReply { results: check_results(reply.results, ALREADY_DELETED)? })
 }
 
@@ -48,6 +51,8 @@ fn deletes_of(call: AckRequest) -> ServiceResult<SettleRequest> {
     Ok(SettleRequest { request: call.request, queue: call.queue, settlements })
 }
 
+/// Extends leases. A `lease_ms` of 0 selects the visibility timeout of the queue.
+///
 /// Refuses: `ReceiptInvalid`, and with the refusal of a receipt if no lease is extended.
 pub(in crate::service) async fn extend_in(
     leader: ShardLeader<'_>,
@@ -72,19 +77,20 @@ fn default_lease_ms(leader: ShardLeader<'_>, queue: QueueId) -> ServiceResult<u6
     Ok(u64::from(attributes.visibility_timeout_s) * 1_000)
 }
 
-/// Refuses: `ReceiptInvalid`.
-pub(in crate::service) async fn release_in(
+/// Nacks messages: they become visible again, at once or after a delay. Refuses: `ReceiptInvalid`.
+pub(in crate::service) async fn nack_in(
     leader: ShardLeader<'_>,
     call: ReleaseRequest,
 ) -> ServiceResult<ReleaseReply> {
     let handles = parse_receipts(&call.receipts, &call.queue)?;
     let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
 
-    let action = SettleAction::Release { delay_ms: call.delay_ms, failed: call.failed };
+    let action = SettleAction::Nack { delay_ms: call.delay_ms, failed: call.failed };
     let reply = propose_settle(leader, request, settle_each(queue, &handles, action)).await?;
-    Ok(ReleaseReply { results: check_results(reply.results, ALREADY_RELEASED)? })
+    Ok(ReleaseReply { results: check_results(reply.results, ALREADY_NACKED)? })
 }
 
+/// Deletes messages or sets their leases. Each settlement has its own result.
 pub(in crate::service) async fn settle_in(
     leader: ShardLeader<'_>,
     call: SettleRequest,
@@ -95,8 +101,8 @@ pub(in crate::service) async fn settle_in(
     propose_settle(leader, request, settle_command(queue, &call)).await
 }
 
-/// As [`settle_in`], for a group of calls.
-pub(in crate::service) async fn settle_together(
+/// As [`settle_in`], for a batch of calls.
+pub(in crate::service) async fn settle_batch_in(
     leader: ShardLeader<'_>,
     queue: QueueId,
     calls: &[SettleRequest],

@@ -24,9 +24,13 @@ use tracing::Span;
 /// Only the first messages of a call get spans.
 const MAX_TRACED_MESSAGES: usize = 16;
 
-/// The start time of one send and the spans of its messages, or `None` if the node exports no
-/// traces.
-pub(in crate::service) struct SendSpans(Option<(Instant, Vec<Span>)>);
+/// The spans of the messages of one send, or `None` if the node exports no traces.
+pub(in crate::service) struct SendSpans(Option<StartedSpans>);
+
+struct StartedSpans {
+    began: Instant,
+    spans: Vec<Span>,
+}
 
 impl SendSpans {
     /// Starts a span for each message of a sampled trace. The first message without a header joins
@@ -35,11 +39,13 @@ impl SendSpans {
         if !is_tracing() {
             return Self(None);
         }
+
         let mut spans = Vec::new();
         let mut may_start_trace = true;
         for NewMessage { headers, .. } in messages.iter_mut().take(MAX_TRACED_MESSAGES) {
             let header = headers.iter().find(|header| header.name == TRACEPARENT);
             let parent = header.map(|header| header.value.as_str());
+
             let span = if parent.is_none() && std::mem::take(&mut may_start_trace) {
                 request_span!(
                     None,
@@ -55,13 +61,16 @@ impl SendSpans {
                     messaging.destination.name = queue
                 )
             };
+
+            // A span that is not sampled has no trace context.
             let Some(value) = traces::traceparent_of(&span) else { continue };
             if parent.is_none() && headers.len() < MAX_HEADERS {
                 headers.push(Header { name: TRACEPARENT.to_owned(), value });
             }
             spans.push(span);
         }
-        Self(Some((Instant::now(), spans)))
+
+        Self(Some(StartedSpans { began: Instant::now(), spans }))
     }
 
     /// Ends the spans. `commit` identifies the committed log entry, and is `None` if the proposal
@@ -72,9 +81,11 @@ impl SendSpans {
         shard: ShardId,
         commit: Option<Commit>,
     ) {
-        let Some((began, spans)) = self.0 else { return };
+        let Some(StartedSpans { began, spans }) = self.0 else { return };
+
         let index = commit.map(|commit| commit.index);
         let proposal = Proposal { shard, index, began, fsyncs: &replica.recent_fsyncs() };
+
         for span in spans {
             proposal.record_under(&span);
             if index.is_none() {
@@ -96,8 +107,13 @@ pub(in crate::service) fn record_receives(
     if !is_tracing() {
         return;
     }
-    let (shard, index) = (commit.shard, Some(commit.index));
-    let proposal = Proposal { shard, index, began, fsyncs: &replica.recent_fsyncs() };
+
+    let proposal = Proposal {
+        shard: commit.shard,
+        index: Some(commit.index),
+        began,
+        fsyncs: &replica.recent_fsyncs(),
+    };
     for message in messages.iter().take(MAX_TRACED_MESSAGES) {
         if let Some(traceparent) = message.headers.get(TRACEPARENT) {
             proposal.record_receive(queue, traceparent);

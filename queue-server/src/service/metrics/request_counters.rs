@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use tercet_machine::ShardId;
+use tercet_machine::{Count as _, ShardId};
 
 /// What a counter counts. Each kind has its own metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +84,7 @@ impl RequestCounters {
         let mut counts = self.0.lock();
         let counts = counts.entry((shard, id)).or_default();
         if let Some(count) = counts.get_mut(request as usize) {
-            *count = count.saturating_add(amount);
+            count.increase(amount);
         }
     }
 

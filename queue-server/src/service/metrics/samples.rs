@@ -5,7 +5,7 @@
 //! saved to a file in the data directory, which can be deleted at any time.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use prost::Message as _;
 use tercet_machine::TimestampMs;
 use tercet_proto::queue::v1::QueueSample;
 use tercet_queue_core::{QueueId, QueueMachine, QueueStatus};
-use tercet_replica::{RaftGroup, ShardStatus, View};
+use tercet_replica::{RaftGroup, ShardStatus};
 use tercet_runtime::run_blocking;
 use tokio::time::sleep;
 
@@ -22,16 +22,16 @@ use crate::node::Node;
 
 /// The file's name in the data directory.
 const FILE: &str = "queue-samples";
-/// Units of all five: seconds.
+/// In seconds: the points are `FINE_STEP` apart in the last `FINE_SPAN`, and `COARSE_STEP` in the rest of `SPAN`.
 const FINE_STEP: u64 = 10;
 const FINE_SPAN: u64 = 15 * 60;
 const COARSE_STEP: u64 = 5 * 60;
 const SPAN: u64 = 24 * 3_600;
-/// A backlog counts as growing once it has risen in two such steps, and its oldest message is that
-/// much older.
+/// In seconds. A backlog counts as growing once it has risen in two such steps, and its oldest message is at
+/// least one step old.
 const GROWTH_STEP: u64 = 30;
 
-/// A queue from the time `at_s` on. The last three counts are totals.
+/// The state of a queue from the time `at_s` on. The last three counts are totals.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 struct Point {
     #[prost(uint64, tag = "1")]
@@ -97,16 +97,34 @@ struct AllSeries {
 
 impl Point {
     fn new(at_s: u64, status: &QueueStatus, oldest: Option<TimestampMs>) -> Self {
-        let narrow = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
         Self {
             at_s,
-            visible: narrow(status.counts.visible),
-            in_flight: narrow(status.counts.leased),
-            delayed: narrow(status.counts.delayed),
+            visible: u32::try_from(status.counts.visible).unwrap_or(u32::MAX),
+            in_flight: u32::try_from(status.counts.leased).unwrap_or(u32::MAX),
+            delayed: u32::try_from(status.counts.delayed).unwrap_or(u32::MAX),
             oldest_s: oldest.map_or(0, |oldest| oldest.0 / 1_000),
             sent: status.totals.sent + status.totals.arrived,
             deleted: status.totals.acked,
             dead_lettered: status.totals.dead_lettered,
+        }
+    }
+
+    /// This point for a graph, with the rates since the point `before`.
+    #[expect(clippy::cast_precision_loss, reason = "the rates are for graphs")]
+    fn to_sample(self, before: &Self) -> QueueSample {
+        let seconds = (self.at_s - before.at_s).max(1) as f64;
+        let oldest_s = if self.oldest_s == 0 { 0 } else { self.at_s.saturating_sub(self.oldest_s) };
+
+        QueueSample {
+            at_ms: self.at_s * 1_000,
+            visible: self.visible.into(),
+            in_flight: self.in_flight.into(),
+            delayed: self.delayed.into(),
+            oldest_s,
+            sent_per_s: self.sent.saturating_sub(before.sent) as f64 / seconds,
+            deleted_per_s: self.deleted.saturating_sub(before.deleted) as f64 / seconds,
+            dead_lettered_per_s: self.dead_lettered.saturating_sub(before.dead_lettered) as f64
+                / seconds,
         }
     }
 }
@@ -115,15 +133,19 @@ impl Series {
     fn add(&mut self, point: Point) {
         let now_s = point.at_s;
         self.sampled_s = now_s;
+
         // The clock may have been set back.
         self.points.retain(|earlier| earlier.at_s < now_s);
         if self.points.last().is_none_or(|last| Point { at_s: now_s, ..*last } != point) {
             self.points.push(point);
         }
-        // Of the old points in one step, and of those before the span, the last one stays.
-        let step = |point: &Point| point.at_s.max(now_s.saturating_sub(SPAN)).div_ceil(COARSE_STEP);
+
+        // Of the old points in one coarse step, and of all those before the span, only the last one stays.
+        let span_start_s = now_s.saturating_sub(SPAN);
         self.points.dedup_by(|later, earlier| {
-            let is_merged = later.at_s + FINE_SPAN < now_s && step(later) == step(earlier);
+            let later_step = later.at_s.max(span_start_s).div_ceil(COARSE_STEP);
+            let earlier_step = earlier.at_s.max(span_start_s).div_ceil(COARSE_STEP);
+            let is_merged = later.at_s + FINE_SPAN < now_s && later_step == earlier_step;
             if is_merged {
                 *earlier = *later;
             }
@@ -131,23 +153,28 @@ impl Series {
         });
     }
 
-    /// Call it before [`Self::add`]. An outage of the shard stops the count and does not reset it,
-    /// so it neither blames the consumers nor clears them.
+    /// Updates for how long the queue has been unserved. Call it before [`Self::add`]. An outage of the shard
+    /// pauses that time and does not reset it, because it says nothing about the consumers.
     fn watch(&mut self, at_s: u64, unserved_at: Option<u64>, is_shard_working: bool) {
         if unserved_at.is_none() || unserved_at != self.unserved_at {
             self.unserved_s = 0;
         } else if is_shard_working && self.watched_from_s.is_some() {
             self.unserved_s += at_s.saturating_sub(self.sampled_s);
         }
+
         self.unserved_at = unserved_at;
-        self.watched_from_s = self.watched_from_s.or_else(|| is_shard_working.then_some(at_s));
+        if is_shard_working && self.watched_from_s.is_none() {
+            self.watched_from_s = Some(at_s);
+        }
     }
 
     fn trend(&self, status: &QueueStatus, backlog_age_s: u64) -> Option<Trend> {
         let watched_s = self.watched_from_s.map_or(0, |from| self.sampled_s.saturating_sub(from));
         // Before the backlog began, the consumers may have had nothing to do.
         let span_s = COARSE_STEP.min(watched_s).min(backlog_age_s);
-        let (now, before) = (self.points.last()?, self.at(self.sampled_s - span_s)?);
+        let now = self.points.last()?;
+        let before = self.at(self.sampled_s - span_s)?;
+
         let is_unserved = self.unserved_at == Some(status.totals.received);
         Some(Trend {
             unserved_s: if is_unserved && status.counts.visible > 0 { self.unserved_s } else { 0 },
@@ -159,48 +186,47 @@ impl Series {
         })
     }
 
+    /// The point that is in effect at this time.
     fn at(&self, time_s: u64) -> Option<&Point> {
-        self.points.get(self.points.partition_point(|point| point.at_s <= time_s).checked_sub(1)?)
+        let earlier_points = self.points.partition_point(|point| point.at_s <= time_s);
+        self.points[..earlier_points].last()
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "the rates are for graphs")]
+    fn ago(&self, seconds: u64) -> Option<&Point> {
+        self.at(self.sampled_s.saturating_sub(seconds))
+    }
+
     fn samples(&self) -> Vec<QueueSample> {
         let fine_from = self.sampled_s.saturating_sub(FINE_SPAN).next_multiple_of(COARSE_STEP);
         let from = fine_from.saturating_sub(SPAN - FINE_SPAN);
-        let steps =
-            |span: std::ops::Range<u64>, step| span.filter(move |time_s| time_s % step == 0);
-        let times = steps(from..fine_from, COARSE_STEP)
-            .chain(steps(fine_from..self.sampled_s + 1, FINE_STEP));
-        let mut previous: Option<Point> = None;
-        let sample = |at_s: u64| {
-            let point = Point { at_s, ..*self.at(at_s)? };
-            let before = previous.replace(point).unwrap_or(point);
-            let seconds = (at_s - before.at_s).max(1) as f64;
-            let rate = |total: fn(&Point) -> u64| {
-                total(&point).saturating_sub(total(&before)) as f64 / seconds
-            };
-            Some(QueueSample {
-                at_ms: at_s * 1_000,
-                visible: point.visible.into(),
-                in_flight: point.in_flight.into(),
-                delayed: point.delayed.into(),
-                oldest_s: if point.oldest_s == 0 { 0 } else { at_s.saturating_sub(point.oldest_s) },
-                sent_per_s: rate(|point| point.sent),
-                deleted_per_s: rate(|point| point.deleted),
-                dead_lettered_per_s: rate(|point| point.dead_lettered),
-            })
-        };
-        times.filter_map(sample).collect()
+        let coarse_times = (from..fine_from).filter(|time_s| time_s % COARSE_STEP == 0);
+        let fine_times = (fine_from..=self.sampled_s).filter(|time_s| time_s % FINE_STEP == 0);
+
+        let mut samples = Vec::new();
+        let mut previous = None;
+        for at_s in coarse_times.chain(fine_times) {
+            let Some(point) = self.at(at_s) else { continue };
+            let point = Point { at_s, ..*point };
+            samples.push(point.to_sample(&previous.unwrap_or(point)));
+            previous = Some(point);
+        }
+        samples
     }
 
+    /// See [`Trend::growth`]. Returns `None` if the backlog is not growing.
     fn growth(&self) -> Option<u64> {
-        let ago = |seconds: u64| self.at(self.sampled_s.saturating_sub(seconds));
-        let (now, before, earlier) = (ago(0)?, ago(GROWTH_STEP)?, ago(2 * GROWTH_STEP)?);
+        let now = self.ago(0)?;
+        let before = self.ago(GROWTH_STEP)?;
+        let earlier = self.ago(2 * GROWTH_STEP)?;
         let is_growing = earlier.visible < before.visible
             && before.visible < now.visible
             && now.oldest_s + GROWTH_STEP <= self.sampled_s;
-        let start = ago(COARSE_STEP).or_else(|| self.points.first())?.visible.min(earlier.visible);
-        is_growing.then(|| (now.visible - start).into())
+        if !is_growing {
+            return None;
+        }
+
+        let start = self.ago(COARSE_STEP).or_else(|| self.points.first())?;
+        Some((now.visible - start.visible.min(earlier.visible)).into())
     }
 }
 
@@ -218,27 +244,33 @@ impl QueueSamples {
     /// The trend of a queue whose oldest visible message has this age.
     pub(crate) fn trend(&self, status: &QueueStatus, backlog_age_s: u64) -> Trend {
         let all = self.0.lock();
-        let series = all.by_queue.get(&status.name).filter(|it| it.created_ms == status.created.0);
-        series.and_then(|series| series.trend(status, backlog_age_s)).unwrap_or_default()
+        match all.by_queue.get(&status.name) {
+            Some(series) if series.created_ms == status.created.0 => {
+                series.trend(status, backlog_age_s).unwrap_or_default()
+            }
+            _ => Trend::default(),
+        }
     }
 
     /// Each queue is read by itself, so that the shard can apply entries in between.
     fn sample(&self, shard: &RaftGroup<QueueMachine>, at_s: u64) {
-        let ids = |machine: &QueueMachine| machine.queue_names().map(|(id, _)| id).collect();
-        let ids: Vec<QueueId> = shard.with_machine(ids).unwrap_or_default();
+        let ids = shard.with_machine(|machine| machine.queue_names().map(|(id, _)| id).collect());
+        let ids: Vec<QueueId> = ids.unwrap_or_default();
         let is_shard_working = is_working(&shard.status());
+
         for id in ids {
-            let read = |view: &View<'_, QueueMachine>| {
-                Some((
-                    view.machine.status(id)?,
-                    view.machine.oldest_unconsumed(view.rows, id).ok()?,
-                    view.machine.has_ready(id),
-                ))
-            };
-            let Ok(Some((status, oldest, has_ready))) = shard.read_stale(read) else { continue };
-            let unserved_at =
-                (has_ready && status.counts.leased == 0).then_some(status.totals.received);
-            let (point, created_ms) = (Point::new(at_s, &status, oldest), status.created.0);
+            let read = shard.read_stale(|view| {
+                let status = view.machine.status(id)?;
+                let oldest = view.machine.oldest_unconsumed(view.rows, id).ok()?;
+                Some((status, oldest, view.machine.has_ready(id)))
+            });
+            let Ok(Some((status, oldest, has_ready))) = read else { continue };
+
+            let is_unserved = has_ready && status.counts.leased == 0;
+            let unserved_at = if is_unserved { Some(status.totals.received) } else { None };
+            let point = Point::new(at_s, &status, oldest);
+            let created_ms = status.created.0;
+
             let mut all = self.0.lock();
             let series = all.by_queue.entry(status.name).or_default();
             if series.created_ms != created_ms {
@@ -267,31 +299,47 @@ pub(crate) fn sample_now(node: &Node, earliest_s: u64) {
 /// Samples the queues of a node, and keeps the samples in its data directory. It never ends.
 pub(crate) async fn sample_queues(node: Arc<Node>, data: PathBuf) {
     let path = data.join(FILE);
-    let bytes = tercet_runtime::run_in_place(|| std::fs::read(&path));
-    let stored = bytes.ok().and_then(|bytes| AllSeries::decode(bytes.as_slice()).ok());
-    let mut stored = stored.unwrap_or_default();
-    stored.by_queue.values_mut().for_each(|series| series.watched_from_s = None);
-    *node.samples.0.lock() = stored;
+    *node.samples.0.lock() = load(&path);
+
     loop {
         let now_ms = node.replica().clock().now_ms();
         let at_s = (now_ms / 1_000 + 1).next_multiple_of(FINE_STEP);
         sleep(Duration::from_millis(at_s * 1_000 - now_ms)).await;
-        let (node, path) = (Arc::clone(&node), path.clone());
+
+        let node = Arc::clone(&node);
+        let path = path.clone();
         let sampled = run_blocking(move || {
             sample_now(&node, at_s);
-            if !at_s.is_multiple_of(COARSE_STEP) {
-                return Ok(());
-            }
-            let mut all = node.samples.0.lock();
-            all.by_queue.retain(|_, series| at_s < series.sampled_s + COARSE_STEP);
-            let (bytes, new) = (all.encode_to_vec(), path.with_extension("new"));
-            drop(all);
-            std::fs::write(&new, bytes).and_then(|()| std::fs::rename(&new, &path))
+            if at_s.is_multiple_of(COARSE_STEP) { save(&node.samples, &path, at_s) } else { Ok(()) }
         });
         if let Ok(Err(error)) = sampled.await {
             tracing::warn!(%error, "the graphs of the queues cannot be saved");
         }
     }
+}
+
+/// A file that is missing or damaged counts as empty.
+fn load(path: &Path) -> AllSeries {
+    let bytes = tercet_runtime::run_in_place(|| std::fs::read(path)).unwrap_or_default();
+    let mut stored = AllSeries::decode(bytes.as_slice()).unwrap_or_default();
+
+    for series in stored.by_queue.values_mut() {
+        series.watched_from_s = None;
+    }
+    stored
+}
+
+/// Evicts the queues that are no longer sampled, and replaces the file.
+fn save(samples: &QueueSamples, path: &Path, now_s: u64) -> std::io::Result<()> {
+    let bytes = {
+        let mut all = samples.0.lock();
+        all.by_queue.retain(|_, series| now_s < series.sampled_s + COARSE_STEP);
+        all.encode_to_vec()
+    };
+
+    let new = path.with_extension("new");
+    std::fs::write(&new, bytes)?;
+    std::fs::rename(&new, path)
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The duplicates of `tercet dev --chaos`: some deletes only seem to succeed, and their messages come
-//! again. They are made here, so that the consumers of each protocol meet them, `tercet run` among them.
+//! The duplicates of `tercet dev --chaos`: some deletes only seem to succeed, and their messages are
+//! delivered again. This is done in the service, so that it affects all protocols, and `tercet run` too.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -14,10 +14,10 @@ use tercet_queue_core::{Command, SettleAction, is_fifo};
 
 /// One of this many deleted messages is delivered again.
 const DUPLICATE_ODDS: u32 = 4;
-/// So many deliveries are remembered.
+/// The most deliveries that are remembered.
 const MAX_DELIVERIES: usize = 100_000;
 
-/// Decides which messages come again.
+/// Decides which messages are delivered again.
 pub(in crate::service) struct Duplicates {
     seed: u64,
     state: Mutex<State>,
@@ -40,23 +40,29 @@ impl Duplicates {
         Self { seed, state: Mutex::new(State::new(seed)) }
     }
 
-    /// Begins again with the first choice.
+    /// Resets the random generator to its seed.
     pub(in crate::service) fn restart(&self) {
         *self.state.lock() = State::new(self.seed);
     }
 
-    /// Shuffles the messages of a receive from a standard queue, and notes which of them may come again.
-    /// One with a unique key may not: it would take its key back, and a later send would be dropped.
+    /// Shuffles the messages of a receive from a standard queue, and notes which of them may be duplicated.
     pub(in crate::service) fn after_receive(&self, queue: &str, messages: &mut [Message]) {
-        // The order within a group holds in any queue. Only gRPC can give a standard queue groups.
+        // Every queue keeps the order within a message group. Only gRPC can give a standard queue groups.
         if is_fifo(queue) || messages.iter().any(|message| !message.group.is_empty()) {
             return;
         }
+
         let mut state = self.state.lock();
         messages.shuffle(&mut state.rng);
         messages.sort_by_key(|message| Reverse(message.priority));
-        let is_repeatable = |it: &&Message| it.attributes.iter().all(|it| it.name != UNIQUE_KEY);
-        state.deliveries.extend(messages.iter().filter(is_repeatable).map(|it| it.delivery_number));
+
+        for message in messages.iter() {
+            // A duplicate would take its unique key back, and a later send with that key would be dropped.
+            let has_unique_key = message.attributes.iter().any(|it| it.name == UNIQUE_KEY);
+            if !has_unique_key {
+                state.deliveries.insert(message.delivery_number);
+            }
+        }
         while state.deliveries.len() > MAX_DELIVERIES {
             state.deliveries.pop_first();
         }
@@ -66,6 +72,7 @@ impl Duplicates {
     pub(in crate::service) fn before_settle(&self, command: &mut Command) {
         let Command::Settle { settlements, .. } = command else { return };
         let mut state = self.state.lock();
+
         for settlement in settlements {
             let is_delete = matches!(settlement.action, SettleAction::Ack | SettleAction::AckLate);
             if is_delete

@@ -1,6 +1,6 @@
 //! Sheds the calls of those who cause an overload, in all protocols.
 //!
-//! A call is shed if two things hold:
+//! A call is shed if both of these are true:
 //!
 //! - The earlier calls of its key pair take too long; see [`Admission`]. So a key pair that makes few
 //!   calls is never shed.
@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use tercet_net::{Admission, RunningCall};
+use tercet_queue_directory::Permission;
 
 use crate::service::Caller;
 use crate::service::parts::quotas::Quotas;
-use tercet_queue_directory::Permission;
 
 /// The error text for a call that was shed.
 pub(crate) const OVERLOADED: &str =
@@ -101,6 +101,7 @@ impl CallerLoad {
         if running.fetch_add(1, Ordering::Relaxed) == 0 {
             node.active_teams.fetch_add(1, Ordering::Relaxed);
         }
+
         CountedCall { _of_caller: self.calls.begin(), team: Arc::clone(&self.team) }
     }
 }
@@ -133,7 +134,8 @@ impl LoadShedder {
         }
     }
 
-    /// Whether to refuse a call of the caller with this name, which need not be proved yet.
+    /// Whether to refuse a call of the caller with this name, which need not be authenticated yet. A refusal
+    /// is counted.
     pub(crate) fn sheds(&self, caller: &str, class: CallClass) -> bool {
         let is_shed = self.is_overloaded(caller, class);
         if is_shed {
@@ -142,25 +144,27 @@ impl LoadShedder {
         is_shed
     }
 
-    /// As [`Self::sheds`], for a call that was counted as shed already.
+    /// As [`Self::sheds`], but does not count a refusal.
     pub(crate) fn is_overloaded(&self, caller: &str, class: CallClass) -> bool {
         let Some(max_wait) = class.max_wait() else { return false };
-        self.by_caller
-            .read()
-            .get(caller)
-            .is_some_and(|load| load.team.is_at_least_average() && !load.calls.admits(max_wait))
+        let by_caller = self.by_caller.read();
+        let Some(load) = by_caller.get(caller) else { return false };
+
+        load.team.is_at_least_average() && !load.calls.admits(max_wait)
     }
 
-    /// Waits before a call that was shed is refused, until it is its turn among its caller's refusals. Only for
-    /// HTTP/1: on a connection that carries many calls, held sends would take the places of deletes.
-    pub(crate) async fn hold_refusal(&self, caller: &str) {
-        let hold = self.by_caller.read().get(caller).map(|load| load.calls.hold_for_refusal());
-        if let Some(hold) = hold.filter(|hold| !hold.is_zero()) {
-            tokio::time::sleep(hold).await;
+    /// Delays the refusal of a call that was shed, as backpressure on its caller. This is only for HTTP/1: on
+    /// a connection that carries many calls, delayed sends would take the slots of deletes.
+    pub(crate) async fn delay_refusal(&self, caller: &str) {
+        let delay = self.by_caller.read().get(caller).map(|load| load.calls.refusal_delay());
+        if let Some(delay) = delay
+            && !delay.is_zero()
+        {
+            tokio::time::sleep(delay).await;
         }
     }
 
-    /// Counts a call that is no long poll.
+    /// Counts a call as running until the result is dropped. Long polls must not be counted.
     pub(crate) fn begin(&self, caller: &Caller) -> CountedCall {
         if let Some(load) = self.by_caller.read().get(caller.name()) {
             return load.begin();
@@ -168,7 +172,7 @@ impl LoadShedder {
         self.begin_first(caller.name(), self.team_of(caller))
     }
 
-    /// Forgets the key pairs of idle teams. They may have been revoked, or given to another team.
+    /// Evicts the key pairs of idle teams. They may have been revoked, or given to another team.
     pub(in crate::service) fn prune(&self) {
         self.by_caller.write().retain(|_, load| load.team.running.load(Ordering::Relaxed) > 0);
     }
@@ -180,11 +184,12 @@ impl LoadShedder {
             let node = Arc::clone(&self.node);
             Arc::new(TeamLoad { name: team, running: AtomicU64::default(), node })
         });
+
         let load = CallerLoad { calls: Admission::default(), team };
         by_caller.entry(caller.to_owned()).or_insert(load).begin()
     }
 
-    /// The team of a key pair's first grant for messages. A caller without one counts as a team.
+    /// The team of a key pair's first grant to receive or send. A caller without one is a team of its own.
     fn team_of(&self, caller: &Caller) -> String {
         let teams = self.quotas.teams();
         let team = caller.with_pair(|pair| {
@@ -193,7 +198,11 @@ impl LoadShedder {
                 .find_map(|pattern| teams.of(pattern))
                 .map(str::to_owned)
         });
-        team.ok().flatten().flatten().unwrap_or_else(|| caller.name().to_owned())
+
+        match team {
+            Ok(Some(Some(team))) => team,
+            _ => caller.name().to_owned(),
+        }
     }
 
     /// Counts a call that waits for its turn, because of an overload or of its key pair's rate limit.
@@ -201,7 +210,7 @@ impl LoadShedder {
         self.delayed_calls.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How many of those there have been since the start.
+    /// The calls that were delayed since the start.
     pub(crate) fn delayed_calls(&self) -> u64 {
         self.delayed_calls.load(Ordering::Relaxed)
     }

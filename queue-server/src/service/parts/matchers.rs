@@ -36,7 +36,7 @@ pub(in crate::service) struct Matchers {
 struct TopicEntry {
     /// It is locked during a compilation, so that each revision is compiled once.
     matcher: tokio::sync::Mutex<Option<Arc<TopicMatcher>>>,
-    /// See [`Matchers::hold_subscriptions`].
+    /// See [`Matchers::pin_subscriptions`].
     subscriptions: Arc<RwLock<()>>,
 }
 
@@ -59,6 +59,7 @@ impl Matchers {
         if !matches.is_too_costly {
             return Ok(matches);
         }
+
         let messages = messages.to_vec();
         // The other work of the publisher's team must not wait for the filters of its guests.
         let party =
@@ -69,9 +70,9 @@ impl Matchers {
         .await
     }
 
-    /// Makes changes of the topic's subscriptions wait. A publish that was overtaken by one calls this
-    /// before it matches again, so that a series of changes cannot starve it.
-    pub(in crate::service) async fn hold_subscriptions(
+    /// Blocks changes of the topic's subscriptions until the guard is dropped. A publish that has lost a race
+    /// with such a change calls this before it matches again, so that a series of changes cannot starve it.
+    pub(in crate::service) async fn pin_subscriptions(
         &self,
         shard: ShardId,
         topic: TopicId,
@@ -88,17 +89,20 @@ impl Matchers {
         Arc::clone(&self.entry(shard, topic).subscriptions).write_owned().await
     }
 
-    /// Forgets the topics that were deleted, or whose shard this node does not lead.
+    /// Evicts the topics that were deleted, or whose shard this node does not lead.
     pub(in crate::service) fn prune(
         &self,
         find_shard: impl Fn(ShardId) -> Option<RaftGroup<QueueMachine>>,
     ) {
         let topics: Vec<_> = self.topics.lock().keys().copied().collect();
         for (shard, topic) in topics {
-            let led = find_shard(shard).filter(RaftGroup::is_leader);
-            let revision =
-                led.and_then(|it| it.with_machine(|it| it.topic_revision(topic)).ok()?);
-            if revision.is_none() {
+            let is_in_use = match find_shard(shard) {
+                Some(replica) if replica.is_leader() => {
+                    matches!(replica.with_machine(|it| it.topic_revision(topic)), Ok(Some(_)))
+                }
+                _ => false,
+            };
+            if !is_in_use {
                 self.topics.lock().remove(&(shard, topic));
             }
         }
@@ -108,6 +112,7 @@ impl Matchers {
         Arc::clone(self.topics.lock().entry((shard, topic)).or_default())
     }
 
+    /// The compiled filters of the topic's current revision.
     async fn matcher(
         &self,
         shard: &RaftGroup<QueueMachine>,
@@ -117,9 +122,12 @@ impl Matchers {
         let entry = self.entry(shard.id(), topic);
         let mut cached = entry.matcher.lock().await;
         let revision = shard.with_machine(|machine| machine.topic_revision(topic))?;
-        if let Some(matcher) = cached.as_ref().filter(|it| Some(it.revision()) == revision) {
+        if let Some(matcher) = cached.as_ref()
+            && Some(matcher.revision()) == revision
+        {
             return Ok(Arc::clone(matcher));
         }
+
         let filters = shard.with_machine(|machine| machine.topic_filters(topic))?;
         let filters = filters.ok_or(Refusal::TopicMissing)?;
         let matcher = if filters.policy_bytes() <= MAX_INLINE_POLICY_BYTES {
@@ -128,6 +136,7 @@ impl Matchers {
             // Without a time limit, because all further publishes need the result.
             self.pool.run(party, move || filters.compile()).await.ok_or_else(pool_failure)?
         };
+
         Ok(Arc::clone(cached.insert(Arc::new(matcher))))
     }
 }
@@ -139,14 +148,15 @@ pub(in crate::service) async fn run_on<T: Send + 'static>(
     party: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> ServiceResult<T> {
-    let result = timeout(MAX_POOL_WAIT, pool.run(party, work)).await.map_err(|_| {
+    let Ok(result) = timeout(MAX_POOL_WAIT, pool.run(party, work)).await else {
         let text = format!(
             "the filters and schedules of {party} need more than their share of the server's time; \
              retry later, or simplify them"
         );
-        ServiceError::RateLimited { text, retry_after: MAX_POOL_WAIT }
-    });
-    result?.ok_or_else(pool_failure)
+        return Err(ServiceError::RateLimited { text, retry_after: MAX_POOL_WAIT });
+    };
+
+    result.ok_or_else(pool_failure)
 }
 
 fn pool_failure() -> ServiceError {

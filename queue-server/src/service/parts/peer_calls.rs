@@ -1,4 +1,4 @@
-//! The calls that nodes forward to each other: their encoding.
+//! The encoding of the calls that nodes forward to each other.
 //!
 //! ```text
 //!  call:   length, ForwardedCall,  request
@@ -44,6 +44,7 @@ pub(in crate::service) fn decode_header(call: &mut Bytes) -> ServiceResult<Forwa
     if length > call.len() {
         return Err(ServiceError::not_applied("the header of the call is incomplete"));
     }
+
     decode_request(call.split_to(length))
 }
 
@@ -52,6 +53,7 @@ pub(in crate::service) fn decode_header(call: &mut Bytes) -> ServiceResult<Forwa
 pub(in crate::service) fn decode_request<R: Message + Default>(bytes: Bytes) -> ServiceResult<R> {
     let length = bytes.len();
     let request = R::decode(bytes).map_err(ServiceError::not_applied)?;
+
     // The decoder skips unknown fields, which makes the request shorter than its bytes.
     ensure_upgraded(request.encoded_len() == length)?;
     Ok(request)
@@ -64,10 +66,11 @@ pub(in crate::service) fn encode_error(error: ServiceError) -> Bytes {
 
 /// Encodes a message behind its header, which has a length prefix.
 fn with_header(header: &impl Message, message: &impl Message) -> Bytes {
-    // A vector without spare room becomes `Bytes` without an allocation.
+    // The capacity is exact, because such a vector becomes `Bytes` without an allocation.
     let header_bytes = header.encoded_len();
     let prefix_bytes = prost::length_delimiter_len(header_bytes);
     let mut bytes = Vec::with_capacity(prefix_bytes + header_bytes + message.encoded_len());
+
     let encoded = header.encode_length_delimited(&mut bytes).and(message.encode(&mut bytes));
     encoded.expect("a vector grows");
     bytes.into()
@@ -106,6 +109,7 @@ pub(in crate::service) async fn call_node<R: Message + Default>(
 ) -> ServiceResult<R> {
     let header = ForwardedCall { name: name.into(), ..ForwardedCall::default() };
     let call = with_header(&header, request);
+
     let answer = replica.forward_call(node, call, time_limit).await;
     let answer = answer.map_err(|error| unanswered(error.into()))?;
     R::decode(decode_answer(answer)?).map_err(ServiceError::unknown)
@@ -144,7 +148,11 @@ struct ForwardedReply {
 
 impl From<ServiceError> for ForwardedReply {
     fn from(error: ServiceError) -> Self {
-        let migrated_to = if let ServiceError::Migrated { shard } = error { shard } else { None };
+        let migrated_to = match error {
+            ServiceError::Migrated { shard } => shard,
+            _ => None,
+        };
+
         Self {
             is_not_leader: matches!(error, ServiceError::NotLeader { .. }),
             has_migrated: matches!(error, ServiceError::Migrated { .. }),
@@ -159,6 +167,7 @@ impl ForwardedReply {
     fn error(&self) -> Option<ServiceError> {
         let status = status_of(self.failure.as_ref()?);
         let text = status.message().to_owned();
+
         Some(match outcome_of(&status) {
             Outcome::NotApplied(hint) if self.is_not_leader => {
                 ServiceError::NotLeader { leader: hint.leader }

@@ -53,11 +53,23 @@ pub(in crate::service) struct ProblemList {
     pub(in crate::service) reported_at: BTreeMap<ShardId, Instant>,
 }
 
-type Scan = Shared<BoxFuture<'static, ServiceResult<ShardProblems>>>;
+impl ProblemList {
+    /// Whether the list was made at least `age` ago, or never.
+    pub(in crate::service) fn is_older_than(&self, age: Duration) -> bool {
+        self.made_at.is_none_or(|made_at| made_at.elapsed() >= age)
+    }
+}
 
-/// The scans of this node's replicas whose results nobody has taken yet, with their beginnings.
+/// A scan of one replica, which several callers can await.
+#[derive(Clone)]
+struct Scan {
+    began: Instant,
+    report: Shared<BoxFuture<'static, ServiceResult<ShardProblems>>>,
+}
+
+/// The scans of this node's replicas whose results nobody has taken yet.
 #[derive(Default)]
-pub(in crate::service) struct ShardScans(Mutex<BTreeMap<ShardId, (Instant, Scan)>>);
+pub(in crate::service) struct ShardScans(Mutex<BTreeMap<ShardId, Scan>>);
 
 impl ShardScans {
     /// Runs `scan`, unless the shard has one already. So slow scans do not pile up, and a result that is
@@ -67,13 +79,18 @@ impl ShardScans {
         shard: ShardId,
         scan: BoxFuture<'static, ServiceResult<ShardProblems>>,
     ) -> ServiceResult<ShardProblems> {
-        let (began, scan) = {
+        let Scan { began, report } = {
             let mut scans = self.0.lock();
-            scans.retain(|_, (began, _)| began.elapsed() < MAX_REPORT_AGE);
-            scans.entry(shard).or_insert_with(|| (Instant::now(), scan.shared())).clone()
+            scans.retain(|_, known| known.began.elapsed() < MAX_REPORT_AGE);
+            scans
+                .entry(shard)
+                .or_insert_with(|| Scan { began: Instant::now(), report: scan.shared() })
+                .clone()
         };
-        let report = scan.await;
-        self.0.lock().retain(|other, (other_began, _)| (*other, *other_began) != (shard, began));
+        let report = report.await;
+
+        // Another caller may have begun a newer scan meanwhile, which must stay.
+        self.0.lock().retain(|id, known| *id != shard || known.began != began);
         report
     }
 }

@@ -2,6 +2,7 @@
 //! inspection of a queue report them.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -16,61 +17,96 @@ use crate::service::error::{ServiceError, ServiceRefusal};
 const REPORTED_FOR: Duration = Duration::from_secs(30);
 /// The most names that are reported for one limit of a shard.
 const MAX_REPORTED_NAMES: usize = 10;
-/// The most entries. Creations that are refused bring new names without end.
+/// The most entries. Without a limit, refused creations could add any number of names.
 const MAX_ENTRIES: usize = 10_000;
 
 /// The refusals that mean a limit of the server, with the cause and the next step.
-const LIMITS: [(Refusal, &str); 7] = [
+const LIMITS: [(Refusal, LimitText); 7] = [
     (
         Refusal::TooManyLeased,
-        "too many messages are in flight, so receives get none; delete the received messages, and \
-         keep one tenant from taking all with --tenant-max-in-flight",
+        LimitText {
+            reason: "too many messages are in flight, so receives get none",
+            advice: "delete the received messages, and keep one tenant from taking all with \
+                     --tenant-max-in-flight",
+        },
     ),
     (
         Refusal::TooManyLanes,
-        "there are too many message groups, tenants and unique keys, so sends with new ones are \
-         refused; consume messages, or run: tercet queue migrate",
+        LimitText {
+            reason: "there are too many message groups, tenants and unique keys, so sends with \
+                     new ones are refused",
+            advice: "consume messages, or run: tercet queue migrate",
+        },
     ),
     (
         Refusal::TooManyHalfMessages,
-        "too many half messages wait, so further ones are refused; commit them or roll them back",
+        LimitText {
+            reason: "too many half messages wait, so further ones are refused",
+            advice: "commit them or roll them back",
+        },
     ),
-    (Refusal::TooManyQueues, "no queue can be created; delete some, or add a shard"),
-    (Refusal::TooManyTopics, "no topic can be created; delete some, or add a shard"),
-    (Refusal::TooManySubscriptions, "no subscription can be added; remove some"),
+    (
+        Refusal::TooManyQueues,
+        LimitText { reason: "no queue can be created", advice: "delete some, or add a shard" },
+    ),
+    (
+        Refusal::TooManyTopics,
+        LimitText { reason: "no topic can be created", advice: "delete some, or add a shard" },
+    ),
+    (
+        Refusal::TooManySubscriptions,
+        LimitText { reason: "no subscription can be added", advice: "remove some" },
+    ),
     (
         Refusal::TooMuchMetadata,
-        "tags, filter policies and schedules take too much space; remove some",
+        LimitText {
+            reason: "tags, filter policies and schedules take too much space",
+            advice: "remove some",
+        },
     ),
 ];
 
-/// The same for an error that means a limit which users or operators have chosen.
-fn chosen_limit(error: &ServiceError) -> Option<&'static str> {
+/// The cause and the next step for an error that means a limit which users or operators have set.
+fn chosen_limit(error: &ServiceError) -> Option<LimitText> {
     Some(match error {
-        ServiceError::RateLimited { .. } => {
-            "a quota of sends per second is used up, so sends and schedules are late; see: tercet \
-             quota list"
-        }
-        _ if error.is(ServiceRefusal::StorageQuotaExceeded) => {
-            "a quota of stored bytes is used up, so sends and schedules are refused; see: tercet \
-             quota list"
-        }
-        _ if error.is_refusal(Refusal::QueueFull) => {
-            "the queue is full, so sends and schedules are refused; consume or delete messages, or \
-             raise its --max-messages"
-        }
-        _ if error.is_refusal(Refusal::FiltersTooCostly) => {
-            "the filter policies take too many steps for some messages, so these are refused; \
-             simplify the policies"
-        }
+        ServiceError::RateLimited { .. } => LimitText {
+            reason: "a quota of sends per second is used up, so sends and schedules are late",
+            advice: "see: tercet quota list",
+        },
+        _ if error.is(ServiceRefusal::StorageQuotaExceeded) => LimitText {
+            reason: "a quota of stored bytes is used up, so sends and schedules are refused",
+            advice: "see: tercet quota list",
+        },
+        _ if error.is_refusal(Refusal::QueueFull) => LimitText {
+            reason: "the queue is full, so sends and schedules are refused",
+            advice: "consume or delete messages, or raise its --max-messages",
+        },
+        _ if error.is_refusal(Refusal::FiltersTooCostly) => LimitText {
+            reason: "the filter policies take too many steps for some messages, so these are \
+                     refused",
+            advice: "simplify the policies",
+        },
         _ => return None,
     })
+}
+
+/// What operators read about a limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct LimitText {
+    reason: &'static str,
+    advice: &'static str,
+}
+
+impl fmt::Display for LimitText {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}; {}", self.reason, self.advice)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     shard: ShardId,
-    text: &'static str,
+    text: LimitText,
     is_chosen: bool,
     /// Of the queue or topic.
     name: String,
@@ -83,18 +119,24 @@ pub(in crate::service) struct ReachedLimits {
 }
 
 impl ReachedLimits {
-    /// Records the error of a call, if it means a limit. `name` gives the queue or topic.
+    /// Records the error of a call, if it means that a limit is reached. `name` returns the queue or topic.
     pub(in crate::service) fn record(
         &self,
         shard: ShardId,
         error: &ServiceError,
         name: impl FnOnce() -> String,
     ) {
-        let of_server = LIMITS.iter().find(|(limit, _)| error.is_refusal(*limit));
-        let Some(text) = of_server.map(|(_, text)| *text).or_else(|| chosen_limit(error)) else {
+        let server_limit = LIMITS.iter().find(|(limit, _)| error.is_refusal(*limit));
+        let (text, is_chosen) = if let Some((_, text)) = server_limit {
+            (*text, false)
+        } else if let Some(text) = chosen_limit(error) {
+            (text, true)
+        } else {
             return;
         };
-        let key = Key { shard, text, is_chosen: of_server.is_none(), name: name() };
+        let key = Key { shard, text, is_chosen, name: name() };
+
+        // A limit is logged only when it is newly reached.
         let mut refused = self.refused.lock();
         match refused.get(&key) {
             Some(last) if last.elapsed() < REPORTED_FOR => {}
@@ -107,16 +149,19 @@ impl ReachedLimits {
     /// The limits that a queue has reached.
     pub(in crate::service) fn of(&self, name: &str) -> Vec<String> {
         let current = self.current();
-        current.iter().filter(|key| key.name == name).map(|key| key.text.to_owned()).collect()
+        current.iter().filter(|key| key.name == name).map(|key| key.text.to_string()).collect()
     }
 
     /// All limits that are reached.
     pub(in crate::service) fn list(&self) -> Vec<ReachedLimit> {
         let current = self.current();
         let limits = current.chunk_by(|a, b| a.shard == b.shard && a.text == b.text);
+
         let reports = limits.map(|keys| ReachedLimit {
             shard: keys[0].shard.0,
-            text: keys[0].text.to_owned(),
+            text: keys[0].text.to_string(),
+            reason: keys[0].text.reason.to_owned(),
+            advice: keys[0].text.advice.to_owned(),
             chosen: keys[0].is_chosen,
             names: keys.iter().take(MAX_REPORTED_NAMES).map(|key| key.name.clone()).collect(),
         });

@@ -1,4 +1,4 @@
-//! Hides the resets of `tercet dev` from running workers, for which their queues must never be missing.
+//! Hides the resets of `tercet dev` from running workers, which must never find their queues missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tercet_proto::queue::v1::QueueAttributes;
 use tokio::sync::{Mutex, RwLock};
 
-/// Beyond this number, only those of the last reset are remembered.
+/// Above this number, only the queues of the last reset are remembered.
 const MAX_CONSUMED_QUEUES: usize = 10_000;
 
-/// No other server ever resets.
+/// The resets of a test server. On any other server their count stays 0.
 #[derive(Default)]
 pub(crate) struct Resets {
     begun: AtomicU64,
@@ -36,7 +36,8 @@ impl ConsumedQueues {
     /// The attributes of such a queue, once after each reset.
     pub(in crate::service) fn on_use(&mut self, queue: &str) -> Option<QueueAttributes> {
         let attributes = self.attributes.get(queue)?;
-        self.used_since_reset.insert(queue.to_owned()).then(|| attributes.clone())
+        let is_first_use = self.used_since_reset.insert(queue.to_owned());
+        if is_first_use { Some(attributes.clone()) } else { None }
     }
 }
 
@@ -48,12 +49,12 @@ impl Resets {
         reset.await
     }
 
-    /// How many have begun.
+    /// The number of resets that have begun.
     pub(crate) fn count(&self) -> u64 {
         self.begun.load(Ordering::SeqCst)
     }
 
-    /// Returns how many there have been.
+    /// Waits for a running reset, and returns the number of resets so far.
     pub(crate) async fn wait_until_done(&self) -> u64 {
         if self.count() == 0 {
             return 0;

@@ -8,13 +8,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_machine::{RequestId, ShardId};
+use tercet_machine::{Count as _, RequestId, ShardId};
 use tercet_queue_core::{NameKind, QueueLocation, QueueMachine};
 use tercet_queue_directory::{
     AssignLocation, Assignment, DirectoryCommand, DirectoryMachine, DirectoryRefusal,
     DirectoryReply, Quota,
 };
-use tercet_replica::{RaftGroup, View};
+use tercet_replica::RaftGroup;
 
 use crate::node::Node;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
@@ -103,6 +103,7 @@ impl Router {
         let entry = directory
             .read_via_leader(DIRECTORY_TIMEOUT, |view| view.machine.location_of(kind, name))
             .await;
+
         match entry.map_err(ServiceError::not_applied)? {
             Some(entry) => self.route(kind, name, entry),
             None if kind == NameKind::Topic => Err(ServiceError::topic_not_found()),
@@ -119,15 +120,17 @@ impl Router {
     ) -> ServiceResult<Route> {
         for _ in 0..MAX_REDIRECTS {
             let shard = self.shard(location.shard);
-            // A migration with an earlier revision is that of an earlier queue with this name.
             let redirect = shard.with_machine(|machine| {
                 let revision = machine.outgoing_migration(name)?.revision;
-                let next = QueueLocation {
-                    shard: machine.migrated_to(name)?,
-                    revision: revision.saturating_add(1),
-                };
-                (kind == NameKind::Queue && revision >= location.revision).then_some(next)
+                let target = machine.migrated_to(name)?;
+
+                // A migration with an earlier revision is that of an earlier queue with this name.
+                if kind != NameKind::Queue || revision < location.revision {
+                    return None;
+                }
+                Some(QueueLocation { shard: target, revision: revision.plus(1) })
             });
+
             match redirect.flatten() {
                 Some(next) => location = next,
                 None => return Ok(Route { shard, revision: location.revision }),
@@ -149,22 +152,29 @@ impl Router {
             let current = Box::pin(replica.current_shard_count()).await;
             count = current.map_err(ServiceError::not_applied)?;
         }
-        match (1..=count).contains(&id.0) {
-            true => Ok(self.shard(id)),
-            false if count == 0 => Err(ServiceError::not_applied("the node is starting")),
-            false => Err(ServiceRefusal::ShardNotFound.into()),
+
+        if count == 0 {
+            return Err(ServiceError::not_applied("the node is starting"));
         }
+        if !(1..=count).contains(&id.0) {
+            return Err(ServiceRefusal::ShardNotFound.into());
+        }
+        Ok(self.shard(id))
     }
 
     /// All shards of queues. Fails while this node knows none.
     pub(in crate::service) fn shard_ids(&self) -> ServiceResult<Vec<ShardId>> {
-        let ids = Some(self.0.shard_ids()).filter(|ids| !ids.is_empty());
-        ids.ok_or_else(|| ServiceError::not_applied("the node is starting"))
+        let ids = self.0.shard_ids();
+        if ids.is_empty() {
+            return Err(ServiceError::not_applied("the node is starting"));
+        }
+        Ok(ids)
     }
 
     /// The error that sends a client to the leader of a shard.
     pub(in crate::service) async fn redirect(&self, id: ShardId) -> ServiceError {
-        Box::pin(self.0.replica().find_current_leader(id)).await.ok().into()
+        let leader = Box::pin(self.0.replica().find_current_leader(id)).await;
+        ServiceError::from(leader.ok())
     }
 
     pub(in crate::service) fn directory(&self) -> ServiceResult<&RaftGroup<DirectoryMachine>> {
@@ -185,6 +195,7 @@ impl Router {
             shards: self.working_shards().await?,
             colocate_with: colocate_with.to_owned(),
         };
+
         match self.propose(DirectoryCommand::AssignLocation(command)).await? {
             DirectoryReply::Location(Err(DirectoryRefusal::QuotaExceeded)) => {
                 Err(self.queue_quota_error(name).await)
@@ -196,28 +207,32 @@ impl Router {
 
     /// The shards that have a working leader, or all if none has.
     async fn working_shards(&self) -> ServiceResult<Vec<ShardId>> {
-        let (all, replica) = (self.shard_ids()?, self.0.replica());
-        let checks =
-            all.iter().map(|id| async { replica.has_working_leader(*id).await.then_some(*id) });
-        let working: Vec<ShardId> =
-            futures::future::join_all(checks).await.into_iter().flatten().collect();
+        let all = self.shard_ids()?;
+        let checks = all.iter().map(|id| self.0.replica().has_working_leader(*id));
+        let checks = futures::future::join_all(checks).await;
+
+        let mut working = Vec::new();
+        for (id, has_leader) in all.iter().zip(checks) {
+            if has_leader {
+                working.push(*id);
+            }
+        }
         Ok(if working.is_empty() { all } else { working })
     }
 
-    /// Names the quota that allows no queue `name`.
+    /// The refusal for a queue `name` that a quota does not allow. It names that quota, if possible.
     async fn queue_quota_error(&self, name: &str) -> ServiceError {
-        let find = |view: &View<'_, DirectoryMachine>| {
+        let refusal = ServiceRefusal::QueueQuotaExceeded;
+        let Some(directory) = self.0.directory() else { return refusal.into() };
+
+        let read = directory.read_via_leader(DIRECTORY_TIMEOUT, |view| {
             view.machine.exhausted_quota(name, view.now).cloned()
-        };
-        let quota =
-            async { self.0.directory()?.read_via_leader(DIRECTORY_TIMEOUT, find).await.ok()? };
-        match quota.await {
-            Some(Quota { pattern, max_queues: Some(max), .. }) => {
-                ServiceRefusal::QueueQuotaExceeded.because(format!(
-                    "the quota {pattern} allows {max} queues; delete one, or have it raised"
-                ))
-            }
-            _ => ServiceRefusal::QueueQuotaExceeded.into(),
+        });
+        match read.await {
+            Ok(Some(Quota { pattern, max_queues: Some(max), .. })) => refusal.because(format!(
+                "the quota {pattern} allows {max} queues; delete one, or have it raised"
+            )),
+            _ => refusal.into(),
         }
     }
 

@@ -44,7 +44,7 @@ struct Cursor {
 struct Tap {
     /// A random number, which tells it from earlier taps and those of other nodes.
     id: u64,
-    /// In a later term, another leader may have delivered messages in between.
+    /// The leader's term. In a later one, another leader may have delivered messages in between.
     term: u64,
     party: String,
     last_read: Instant,
@@ -75,6 +75,7 @@ impl Tap {
     fn push(&mut self, copy: Bytes) {
         self.bytes += copy.len();
         self.copies.push_back(copy);
+
         while self.bytes > MAX_TAP_BYTES
             && let Some(oldest) = self.copies.pop_front()
         {
@@ -85,21 +86,27 @@ impl Tap {
 
     fn read(&mut self, after: Option<Cursor>) -> TailReply {
         self.last_read = Instant::now();
+
+        // A new reader, or one with the cursor of another tap, starts at the end.
         let end = self.first + self.copies.len() as u64;
-        let own = after.filter(|cursor| cursor.tap == self.id);
-        let wanted = own.map_or(end, |cursor| cursor.next.min(end));
+        let (wanted, interrupted) = match after {
+            Some(cursor) if cursor.tap == self.id => (cursor.next.min(end), false),
+            Some(_) => (end, true),
+            None => (end, false),
+        };
+
         let from = wanted.max(self.first);
         let seen = usize::try_from(from - self.first).unwrap_or(usize::MAX);
         let copies = self.copies.iter().skip(seen).take(MAX_MESSAGES_PER_CALL).cloned();
         let messages: Vec<Message> =
             copies.map(|copy| Message::decode(copy).expect("this node has encoded it")).collect();
+
+        let next = Cursor { tap: self.id, next: from + messages.len() as u64 };
         TailReply {
-            next: Cursor { tap: self.id, next: from + messages.len() as u64 }
-                .encode_to_vec()
-                .into(),
+            next: next.encode_to_vec().into(),
             messages,
             missed: from - wanted,
-            interrupted: after.is_some() && own.is_none(),
+            interrupted,
         }
     }
 }
@@ -114,19 +121,24 @@ pub(in crate::service) struct Taps {
 
 impl Taps {
     /// Copies delivered messages, if their queue has a tap.
-    pub(in crate::service) fn record(&self, queue: QueueKey, messages: &[Message]) {
-        if !self.is_in_use.load(Ordering::Acquire) || !self.by_queue.lock().contains_key(&queue) {
+    pub(in crate::service) fn record(&self, shard: ShardId, queue: QueueId, messages: &[Message]) {
+        let key = (shard, queue);
+        if !self.is_in_use.load(Ordering::Acquire) || !self.by_queue.lock().contains_key(&key) {
             return;
         }
-        // The number of a delivery is enough to delete a message.
+
+        // The delivery number is left out, because it would be enough to delete the message.
         let copies =
             messages.iter().map(|it| Message { delivery_number: 0, ..it.clone() }.encode_to_vec());
         let copies: Vec<Bytes> = copies.map(Bytes::from).collect();
-        match self.by_queue.lock().get_mut(&queue) {
-            Some(tap) if tap.is_open() => {
-                return copies.into_iter().for_each(|copy| tap.push(copy));
+
+        if let Some(tap) = self.by_queue.lock().get_mut(&key)
+            && tap.is_open()
+        {
+            for copy in copies {
+                tap.push(copy);
             }
-            _ => {}
+            return;
         }
         self.prune();
     }
@@ -135,25 +147,33 @@ impl Taps {
     /// the queue. Refuses: `BadPage`. Errors: `NotApplied` if there are too many taps.
     pub(in crate::service) fn read(
         &self,
-        queue: QueueKey,
+        shard: ShardId,
+        queue: QueueId,
         term: u64,
         party: String,
         after: Bytes,
     ) -> ServiceResult<TailReply> {
-        let after = (!after.is_empty()).then(|| Cursor::decode(after)).transpose();
-        let after = after.map_err(|_| ServiceRefusal::BadPage)?;
+        let after = if after.is_empty() {
+            None
+        } else {
+            Some(Cursor::decode(after).map_err(|_| ServiceRefusal::BadPage)?)
+        };
+
+        let key = (shard, queue);
         let mut taps = self.by_queue.lock();
-        taps.retain(|key, tap| tap.is_open() && (*key != queue || tap.term == term));
+        taps.retain(|other, tap| tap.is_open() && (*other != key || tap.term == term));
+
         let of_party = taps.values().filter(|tap| tap.party == party).count();
-        if !taps.contains_key(&queue) && (taps.len() >= MAX_TAPS || of_party >= MAX_TAPS_PER_PARTY)
-        {
+        let is_full = taps.len() >= MAX_TAPS || of_party >= MAX_TAPS_PER_PARTY;
+        if is_full && !taps.contains_key(&key) {
             return Err(ServiceError::not_applied(format!(
                 "a node follows at most {MAX_TAPS} queues, and {MAX_TAPS_PER_PARTY} of one team; \
                  end another `tercet queue tail`"
             )));
         }
+
         self.is_in_use.store(true, Ordering::Release);
-        Ok(taps.entry(queue).or_insert_with(|| Tap::new(term, party)).read(after))
+        Ok(taps.entry(key).or_insert_with(|| Tap::new(term, party)).read(after))
     }
 
     /// Removes the taps that have closed.
@@ -171,7 +191,8 @@ mod tests {
     const QUEUE: QueueKey = (ShardId(1), QueueId(1));
 
     fn read(taps: &Taps, term: u64, after: &TailReply) -> TailReply {
-        taps.read(QUEUE, term, String::new(), after.next.clone()).expect("there is room for a tap")
+        taps.read(QUEUE.0, QUEUE.1, term, String::new(), after.next.clone())
+            .expect("there is room for a tap")
     }
 
     fn deliver(taps: &Taps, ids: std::ops::Range<u64>, body_bytes: usize) {
@@ -182,7 +203,7 @@ mod tests {
             body: body.clone(),
             ..Message::default()
         });
-        taps.record(QUEUE, &messages.collect::<Vec<_>>());
+        taps.record(QUEUE.0, QUEUE.1, &messages.collect::<Vec<_>>());
     }
 
     #[tokio::test(start_paused = true)]
@@ -215,7 +236,7 @@ mod tests {
     async fn one_team_cannot_take_all_taps() {
         let taps = Taps::default();
         let opens = |queue, party: &str| {
-            taps.read((ShardId(1), QueueId(queue)), 1, party.to_owned(), Bytes::new()).is_ok()
+            taps.read(ShardId(1), QueueId(queue), 1, party.to_owned(), Bytes::new()).is_ok()
         };
         assert_eq!((0..40).filter(|queue| opens(*queue, "a-*")).count(), MAX_TAPS_PER_PARTY);
         let of_others = (40..80).filter(|queue| opens(*queue, &queue.to_string())).count();

@@ -1,5 +1,5 @@
-//! The leader's part in the ticks of a shard: teams take turns, and flows need room in
-//! their quotas. The state machine knows no teams, no quotas and no keys.
+//! The leader's policy for the ticks of a shard: teams take turns, and flows must stay within their quotas.
+//! It is here because the state machine knows no teams, no quotas and no keys.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ struct TickTurns {
     quotas: Arc<Quotas>,
     data_keys: Arc<DataKeys>,
     turns: Mutex<TeamTurns>,
-    /// The turns after the tick that was found last.
+    /// The turns after the tick that was found last. They replace `turns` when that tick is confirmed.
     next_turns: Mutex<TeamTurns>,
 }
 
@@ -32,6 +32,7 @@ impl TimerSource<QueueMachine> for TickTurns {
         let teams = self.quotas.teams();
         let mut turns = self.next_turns.lock();
         turns.clone_from(&self.turns.lock());
+
         // The queues without a team count as one.
         machine.next_tick(rows, now, &mut turns, |name| teams.of(name).unwrap_or_default(), self)
     }
@@ -59,11 +60,12 @@ impl TickPolicy for TickTurns {
             stored_bytes.iter().map(|it| u64::from(*it).saturating_sub(SEAL_BYTES as u64));
         let count = stored_bytes.len() as u64;
         let bytes = plain_bytes.sum::<u64>() + count * MESSAGE_OVERHEAD_BYTES;
+
         self.quotas.admit_flow(source, target, MessageVolume { count, bytes })
     }
 }
 
-/// Serves the present and the future replicas of a node. It ends with the node.
+/// Installs the policy in each present and future replica of a node. It ends with the node.
 pub(crate) async fn take_teams_in_turn(
     mut replicas: Replicas<QueueMachine>,
     quotas: Arc<Quotas>,
@@ -79,6 +81,7 @@ pub(crate) async fn take_teams_in_turn(
             };
             shard.set_timer_source(Box::new(turns));
         }
+
         if replicas.changed().await.is_err() {
             return;
         }

@@ -27,9 +27,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tercet_machine::{RequestId, ShardId};
-use tercet_queue_core::IdempotencyKey;
-use tercet_queue_core::{Command, QueueId, QueueMachine, queue_of_key};
+use tercet_machine::{Count as _, RequestId, ShardId};
+use tercet_queue_core::{Command, IdempotencyKey, QueueId, QueueMachine, queue_of_key};
 use tercet_replica::{ChangeListener, PendingReply, RaftGroup};
 use tokio::sync::{MutexGuard, Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -111,7 +110,7 @@ pub(in crate::service) struct StandingReceive {
     /// How many more messages it may lease.
     remaining: u32,
     lease_ms: u64,
-    /// A retry gets the reply of one command, so with a key only one is proposed.
+    /// With a key only one command is proposed, because a retry gets the reply of a single command.
     key: Option<IdempotencyKey>,
     proposals: Vec<ProposedReceive>,
 }
@@ -160,7 +159,7 @@ pub(in crate::service) struct Reservation<'a> {
 }
 
 impl Waiters {
-    /// Whether a receive of this queue is under way.
+    /// Whether a receive of this queue is running.
     pub(in crate::service) fn has_any(&self, shard: ShardId, queue: QueueId) -> bool {
         self.0.lock().contains_key(&(shard, queue))
     }
@@ -178,6 +177,7 @@ impl Waiters {
         }
     }
 
+    /// Registers a receive as a waiter of its queue, until the result is dropped.
     pub(in crate::service) fn join(&self, shard: ShardId, queue: QueueId) -> Waiter<'_> {
         let key = (shard, queue);
         let mut entries = self.0.lock();
@@ -200,14 +200,21 @@ impl Waiters {
         };
         let mut standing = waiters.standing.lock();
         let Some(standing) = standing.as_mut() else { return };
-        let sent = u32::try_from(message_count).ok().filter(|_| standing.key.is_none());
-        let count = standing.remaining.min(sent.unwrap_or(u32::MAX));
+
+        // With a key there is only one command, so it asks for all messages at once.
+        let count = if standing.key.is_some() {
+            standing.remaining
+        } else {
+            standing.remaining.min(u32::try_from(message_count).unwrap_or(u32::MAX))
+        };
         if count == 0 {
             return;
         }
+
         let command = Command::receive(queue, standing.key, count, Some(standing.lease_ms));
         // If this fails, the waiter proposes its own receive after the send is applied.
         let Ok(reply) = shard.start_proposal(RequestId::NONE, &command, None) else { return };
+
         standing.proposals.push(ProposedReceive { reply, began: std::time::Instant::now() });
         standing.remaining -= count;
         if standing.remaining == 0 {
@@ -234,27 +241,31 @@ impl Waiter<'_> {
             guard = self.wait_until_first(source, until) => guard?,
             () = &mut *cancelled => return Ok(WaitResult::NoMessages),
         };
+
         let reservation = if first_waiter_guard.is_some() {
             let reservation = tokio::select! {
                 biased;
                 reservation = self.wait_for_messages(source, count, until) => reservation,
                 () = cancelled => Ok(None),
             };
+
             // Proposed receives may lease messages, so return them even after an error.
             let standing = self.queue.standing.lock().take();
-            if let Some(standing) = standing.filter(StandingReceive::has_proposals) {
-                let reservation = self.reserve(count.saturating_sub(standing.remaining));
+            if let Some(standing) = standing
+                && standing.has_proposals()
+            {
+                let reservation = self.reserve(count.minus(standing.remaining));
                 return Ok(WaitResult::Piggybacked(standing.proposals, reservation));
             }
             reservation?
         } else {
             self.try_reserve(source.ready()?, count, is_waiting)
         };
-        Ok(if reservation.is_some() {
-            WaitResult::Propose(reservation)
-        } else {
-            WaitResult::NoMessages
-        })
+
+        if reservation.is_none() {
+            return Ok(WaitResult::NoMessages);
+        }
+        Ok(WaitResult::Propose(reservation))
     }
 
     /// Waits until there are unreserved messages. Returns `None` if the wait times out, or if
@@ -278,9 +289,11 @@ impl Waiter<'_> {
             if Instant::now() >= until {
                 return Ok(None);
             }
+
             if let Some(new) = source.standing_receive() {
                 self.queue.standing.lock().get_or_insert(new);
             }
+
             let changed = async {
                 tokio::select! {
                     () = self.queue.changed.notified() => {}
@@ -324,7 +337,11 @@ impl Waiter<'_> {
         count: u32,
     ) -> Option<Reservation<'_>> {
         let spare = ready.saturating_sub(self.queue.reserved.load(Ordering::Relaxed));
-        (spare > 0).then(|| self.reserve(count.min(spare.try_into().unwrap_or(u32::MAX))))
+        if spare == 0 {
+            return None;
+        }
+
+        Some(self.reserve(count.min(spare.try_into().unwrap_or(u32::MAX))))
     }
 
     /// A waiting receive takes only unreserved messages. A receive without a wait is proposed
@@ -335,14 +352,12 @@ impl Waiter<'_> {
         count: u32,
         is_waiting: bool,
     ) -> Option<Reservation<'_>> {
-        let reserved = &self.queue.reserved;
-        let count = match ready {
-            ReadyMessages::Count(ready) => {
-                let unavailable = if is_waiting { reserved.load(Ordering::Relaxed) } else { 0 };
-                (ready > unavailable).then_some(count)?
-            }
-            ReadyMessages::Propose => 0,
-        };
+        let ReadyMessages::Count(ready) = ready else { return Some(self.reserve(0)) };
+
+        let unavailable = if is_waiting { self.queue.reserved.load(Ordering::Relaxed) } else { 0 };
+        if ready <= unavailable {
+            return None;
+        }
         Some(self.reserve(count))
     }
 

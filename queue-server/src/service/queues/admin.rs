@@ -4,7 +4,7 @@ use tercet_machine::{RequestId, ShardId};
 use tercet_proto::controls::setting_of_tag;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{
-    AttributeChanges, Attributes, Command, Creator, NameKind, QueueAddress, QueueMachine, Refusal,
+    AttributeChanges, Attributes, Command, Creator, NameKind, QueueAddress, QueueStatus, Refusal,
     Reply, is_fifo, is_queue_name,
 };
 use tercet_queue_directory::{Assignment, DirectoryCommand};
@@ -15,13 +15,10 @@ use crate::service::access::resource_policy::{REDRIVE_ALLOW_POLICY, allows_dead_
 use crate::service::convert::{
     add_override_change, blocked_text, changes, counters, wire_attributes, wire_override,
 };
-use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
-use crate::service::leader::forwarding::at_leader;
-use crate::service::leader::forwarding::in_shard;
+use crate::service::leader::forwarding::{at_leader, in_shard};
 use crate::service::leader::leader_call::WithAuthor;
-use crate::service::leader::shard_leader::ShardLeader;
-use crate::service::leader::shard_leader::request_id;
+use crate::service::leader::shard_leader::{ShardLeader, request_id};
 use crate::service::queues::transport_policy::{denied_by, keeping_tls_policy};
 use crate::service::state::QueueService;
 
@@ -47,18 +44,20 @@ pub(in crate::service) struct FencedCreateQueue {
     pub(in crate::service) author: Author,
 }
 
+/// Returns the shard of a queue or topic, and the address of its leader.
 pub(in crate::service) async fn locate(
     service: &QueueService,
     call: LocateRequest,
 ) -> ServiceResult<LocateReply> {
-    ensure_honoured(
-        call.queue.is_empty() || call.topic.is_empty(),
-        "name a queue or a topic, not both",
-    )?;
+    if !call.queue.is_empty() && !call.topic.is_empty() {
+        return Err(ServiceRefusal::FieldUnusable.because("name a queue or a topic, not both"));
+    }
+
     let (kind, name) = match call.topic.as_str() {
         "" => (NameKind::Queue, &call.queue),
         _ => (NameKind::Topic, &call.topic),
     };
+
     let route = service.router().resolve(kind, name).await?;
     let leader = service.node().replica().find_current_leader(route.shard.id()).await;
     Ok(LocateReply {
@@ -78,20 +77,26 @@ pub(in crate::service) async fn create_queue(
     if !is_queue_name(&call.queue) {
         return Err(Refusal::NameInvalid.into());
     }
+
     let queue = call.queue.clone();
-    let changes = call.attributes.as_ref().map(changes).transpose()?.unwrap_or_default();
+    let changes = requested_changes(call.attributes.as_ref())?;
     let attributes = default_attributes(&queue).changed(changes);
-    attributes.check().and_then(|()| attributes.check_policies())?;
+    attributes.check()?;
+    attributes.check_policies()?;
     let author = Author::of(caller, &service.node().quotas.teams())?;
+
+    // A queue is preferably placed in the shard of its dead-letter queue.
     let policy = call.attributes.as_ref().and_then(|attributes| attributes.dead_letter.as_ref());
     let colocate_with = policy.map_or("", |policy| policy.queue.as_str());
     let Assignment { location, token } =
         service.router().place(NameKind::Queue, &queue, colocate_with).await?;
     // Fails early if the request id belongs to another shard.
     request_id(call.request, location.shard)?;
+
     let created =
         in_shard(service, location.shard, &FencedCreateQueue { call, token, author }).await;
-    if location.revision == token && matches!(created, Err(ServiceError::Refused { .. })) {
+    let is_newly_assigned = location.revision == token;
+    if is_newly_assigned && matches!(created, Err(ServiceError::Refused { .. })) {
         report_unused(service, &queue, token).await;
     }
     created
@@ -103,16 +108,20 @@ pub(in crate::service) async fn create_queue_in(
 ) -> ServiceResult<CreateQueueReply> {
     let ShardLeader { service, shard } = leader;
     let request = request_id(call.request, shard.id())?;
-    // The token is not valid at the target of a migration. The directory will soon name that.
+
+    // If the queue has migrated, the token is not valid in its new shard. The directory will soon name
+    // that shard, so the caller retries.
     let has_migrated = shard.with_machine(|machine| machine.migrated_to(&call.queue).is_some())?;
     if has_migrated && shard.is_new(request) {
         return Err(ServiceError::Migrated { shard: None });
     }
+
     let changes =
         attribute_changes(service, &call.queue, call.attributes.as_ref(), author.creator()).await?;
     let attributes = default_attributes(&call.queue).changed(changes);
     let denied = denied_by(leader.service, NameKind::Queue, attributes.metadata.entries())?;
     let shown = wire_attributes(&attributes);
+
     let command = Command::CreateQueue { name: call.queue.clone(), attributes, token };
     let creation = leader.propose(request, &command);
     match keeping_tls_policy(leader, NameKind::Queue, &call.queue, denied, creation).await?.reply {
@@ -136,27 +145,35 @@ pub(in crate::service) fn refuse_existing(
     }
 }
 
-/// Refuses: `PermissionDenied` if the `RedriveAllowPolicy` of a new dead-letter queue does not allow `queue`.
+fn requested_changes(attributes: Option<&QueueAttributes>) -> Result<AttributeChanges, Refusal> {
+    match attributes {
+        Some(attributes) => changes(attributes),
+        None => Ok(AttributeChanges::default()),
+    }
+}
+
+/// Converts and checks the attributes of a request, and looks up a new dead-letter queue.
+///
+/// Refuses: `PermissionDenied` if the `RedriveAllowPolicy` of that queue does not allow `queue`.
 async fn attribute_changes(
     service: &QueueService,
     queue: &str,
     attributes: Option<&QueueAttributes>,
     creator: Creator,
 ) -> ServiceResult<AttributeChanges> {
-    let mut changes = attributes.map(changes).transpose()?.unwrap_or_default();
+    let mut changes = requested_changes(attributes)?;
+
     let mut tags = changes.metadata.keys().filter_map(|key| key.strip_prefix("tag:"));
-    ensure_honoured(
-        tags.all(|tag| setting_of_tag(tag).is_none()),
-        "tags that begin with \"tercet:\" stand for attributes of the queue; set those",
-    )?;
+    if tags.any(|tag| setting_of_tag(tag).is_some()) {
+        let reason =
+            "tags that begin with \"tercet:\" stand for attributes of the queue; set those";
+        return Err(ServiceRefusal::FieldUnusable.because(reason));
+    }
+
     if let Some(Some(policy)) = &mut changes.dead_letter {
         let target = find_queue(service, &policy.queue).await?;
         policy.shard = target.as_ref().map(|target| ShardId(target.shard));
-        let metadata = target.and_then(|target| target.attributes).unwrap_or_default().metadata;
-        if metadata
-            .get(REDRIVE_ALLOW_POLICY)
-            .is_some_and(|it| !allows_dead_letters(it, Some(queue)))
-        {
+        if !takes_dead_letters(target.as_ref(), Some(queue)) {
             let text = format!(
                 "the RedriveAllowPolicy of {} does not allow dead letters of {queue}",
                 policy.queue
@@ -164,10 +181,13 @@ async fn attribute_changes(
             return Err(ServiceRefusal::PermissionDenied.because(text));
         }
     }
-    changes.dead_letter_creator = changes
-        .dead_letter
-        .as_ref()
-        .map(|policy| if policy.is_some() { creator } else { Creator::default() });
+
+    changes.dead_letter_creator = match changes.dead_letter {
+        Some(Some(_)) => Some(creator),
+        // A policy that is removed takes its creator with it.
+        Some(None) => Some(Creator::default()),
+        None => None,
+    };
     Ok(changes)
 }
 
@@ -179,13 +199,25 @@ pub(in crate::service) async fn check_takes_dead_letters(
     if queue.is_empty() {
         return Ok(());
     }
-    let attributes = find_queue(service, queue).await?.and_then(|target| target.attributes);
-    let policy = attributes.and_then(|mut it| it.metadata.remove(REDRIVE_ALLOW_POLICY));
-    if policy.is_some_and(|policy| !allows_dead_letters(&policy, None)) {
+
+    let target = find_queue(service, queue).await?;
+    if !takes_dead_letters(target.as_ref(), None) {
         let text = format!("the RedriveAllowPolicy of {queue} does not allow dead letters");
         return Err(ServiceRefusal::PermissionDenied.because(text));
     }
     Ok(())
+}
+
+/// Returns `false` only if `target` exists, and its `RedriveAllowPolicy` does not allow `source`. See
+/// [`allows_dead_letters`].
+fn takes_dead_letters(target: Option<&GetQueueReply>, source: Option<&str>) -> bool {
+    if let Some(target) = target
+        && let Some(attributes) = &target.attributes
+        && let Some(policy) = attributes.metadata.get(REDRIVE_ALLOW_POLICY)
+    {
+        return allows_dead_letters(policy, source);
+    }
+    true
 }
 
 /// The shard of a target queue, such as a dead-letter queue. Returns `None` if there is no such
@@ -227,12 +259,14 @@ pub(in crate::service) async fn get_queue_in(
         let status = view.machine.status(view.machine.queue_id(&name)?)?;
         let oldest = view.machine.oldest_visible(view.rows, status.queue);
         let unconsumed = view.machine.oldest_unconsumed(view.rows, status.queue);
-        Some((status, view.now, oldest.and_then(|oldest| Ok((oldest, unconsumed?)))))
+        Some((status, view.now, oldest, unconsumed))
     });
-    let Some((status, now, oldest_times)) = lookup.await? else {
+    let Some((status, now, visible, unconsumed)) = lookup.await? else {
         return Err(leader.missing_queue_error(&name, RequestId::NONE).await);
     };
-    let (visible, unconsumed) = oldest_times?;
+    let visible = visible?;
+    let unconsumed = unconsumed?;
+
     let dead_letter_blocked = if status.attributes.is_flow_paused {
         format!("the policy is paused; resume it with: tercet flow resume {name}")
     } else {
@@ -271,15 +305,18 @@ pub(crate) async fn queue_attributes(
     at_leader(service, GetAttributesRequest { queue: queue.to_owned() }).await
 }
 
-/// The wait of a receive that names none, by this node's replica of the queue, if it has one.
+/// The wait in seconds of a receive that names none. It is read from this node's replica of the queue, if
+/// there is one.
 pub(crate) fn local_default_wait_s(service: &QueueService, queue: &str) -> Option<u32> {
     let route = service.router().resolve_locally(NameKind::Queue, queue).ok()??;
-    let wait_s =
-        |machine: &QueueMachine| Some(machine.attributes(machine.queue_id(queue)?)?.polling_wait_s);
-    route.shard.with_machine(wait_s)?
+    route.shard.with_machine(|machine| {
+        let attributes = machine.attributes(machine.queue_id(queue)?)?;
+        Some(attributes.polling_wait_s)
+    })?
 }
 
-/// The attributes in effect, by this node's replica of the queue, if it has one.
+/// The attributes in effect, with overrides. They are read from this node's replica of the queue, if there
+/// is one.
 pub(crate) fn local_attributes(service: &QueueService, queue: &str) -> Option<Attributes> {
     let route = service.router().resolve_locally(NameKind::Queue, queue).ok()??;
     route.shard.with_machine(|it| it.attributes(it.queue_id(queue)?).map(Attributes::in_effect))?
@@ -291,6 +328,7 @@ pub(in crate::service) async fn get_attributes_in(
 ) -> ServiceResult<QueueAttributes> {
     let shard = leader.shard;
     let (queue, request) = leader.resolve_ids(&name, None).await?;
+
     match shard.with_machine(|machine| machine.attributes(queue).cloned())? {
         Some(attributes) => Ok(wire_attributes(&attributes)),
         None => Err(leader.missing_queue_error(&name, request).await),
@@ -303,11 +341,9 @@ pub(in crate::service) async fn set_queue_in(
 ) -> ServiceResult<SetQueueAttributesReply> {
     let ShardLeader { service, shard } = leader;
     let request = request_id(call.request, shard.id())?;
-    let denied = denied_by(
-        leader.service,
-        NameKind::Queue,
-        call.attributes.iter().flat_map(|it| &it.metadata),
-    )?;
+    let metadata = call.attributes.iter().flat_map(|attributes| &attributes.metadata);
+    let denied = denied_by(service, NameKind::Queue, metadata)?;
+
     let mut changes =
         attribute_changes(service, &call.queue, call.attributes.as_ref(), author.creator()).await?;
     changes.metadata.extend(call.remove_metadata.into_iter().map(|key| (key, None)));
@@ -328,10 +364,12 @@ pub(in crate::service) async fn set_queue_in(
     let command = Command::SetQueueAttributes { name: call.queue.clone(), changes };
     let change = leader.propose_change(request, &command);
     keeping_tls_policy(leader, NameKind::Queue, &call.queue, denied, change).await?;
+
     let status = shard.with_machine(|machine| machine.status(machine.queue_id(&call.queue)?));
     let status = status.map_err(|error| ServiceError::from(error).after_change())?;
     // The change is applied, even if the queue has been deleted or has migrated since.
     let attributes = status.map(|status| wire_attributes(&status.attributes));
+
     if let Some(attributes) = &attributes
         && changes_attempts
     {
@@ -350,19 +388,31 @@ async fn preview_change(
     let Some(status) = status.await? else {
         return Err(leader.missing_queue_error(name, RequestId::NONE).await);
     };
+
     let new = status.attributes.changed(changes);
     new.check()?;
     new.check_policies()?;
 
-    // A part of the messages is in another shard.
+    // During a migration some messages are still in another shard, so the loss cannot be counted.
     if status.counts.arriving > 0 && new.deletes_sooner_than(&status.attributes) {
         return Err(Refusal::QueueMigrating.into());
     }
 
+    let would_delete = describe_losses(leader, &status, &new)?;
+    Ok(SetQueueAttributesReply { attributes: Some(wire_attributes(&new)), would_delete })
+}
+
+/// What a queue would lose with `new` attributes, as a text for the user. It is empty if nothing is lost.
+fn describe_losses(
+    leader: ShardLeader<'_>,
+    status: &QueueStatus,
+    new: &Attributes,
+) -> ServiceResult<String> {
     let mut losses = Vec::new();
-    let dropped = leader.shard.read_stale(|view| {
-        view.machine.preview_expiry(view.rows, status.queue, &new, view.now)
-    })??;
+
+    let dropped = leader
+        .shard
+        .read_stale(|view| view.machine.preview_expiry(view.rows, status.queue, new, view.now))??;
     if dropped.count > 0 {
         let bound = if dropped.is_lower_bound { "at least " } else { "" };
         losses.push(format!(
@@ -374,6 +424,7 @@ async fn preview_change(
             "any messages that have outlived the retention; it has too many to check".to_owned(),
         );
     }
+
     if new.rewind_s < status.attributes.rewind_s && status.counts.rewindable > 0 {
         losses.push(format!(
             "up to {} of the messages that it keeps for a rewind",
@@ -381,13 +432,10 @@ async fn preview_change(
         ));
     }
 
-    Ok(SetQueueAttributesReply {
-        attributes: Some(wire_attributes(&new)),
-        would_delete: losses.join(", and "),
-    })
+    Ok(losses.join(", and "))
 }
 
-/// The protocols of SQS and CMQ have no place for a warning.
+/// Logs the warning, because the replies of SQS and CMQ have no field for one.
 fn warn_of_short_retention(queue: &str, attributes: &QueueAttributes) {
     if let Some(warning) = attributes.retention_warning() {
         tracing::warn!(queue, "{warning}");
@@ -417,6 +465,7 @@ pub(in crate::service) async fn delete_queue(
     // After this read the local directory has the latest token of the name.
     service.router().resolve_fresh(NameKind::Queue, &queue).await?;
     let token = service.router().directory()?.with_machine(|directory| directory.token(&queue))?;
+
     let deleted = at_leader(service, call).await?;
     if let Some(token) = token {
         report_unused(service, &queue, token).await;
@@ -430,9 +479,11 @@ pub(in crate::service) async fn delete_queue_in(
 ) -> ServiceResult<DeleteQueueReply> {
     let shard = leader.shard;
     let request = request_id(call.request, shard.id())?;
+
     let command = Command::DeleteQueue { name: call.queue.clone() };
     let deletion = leader.propose_change(request, &command);
     keeping_tls_policy(leader, NameKind::Queue, &call.queue, 0, deletion).await?;
+
     leader.service.reached_limits().forget(&call.queue);
     Ok(DeleteQueueReply {})
 }
@@ -456,13 +507,15 @@ pub(crate) async fn check_queue_exists(service: &QueueService, queue: &str) -> S
 /// Fails with `NotLeader` unless this node leads the queue's shard.
 pub(crate) async fn check_local_leader(service: &QueueService, queue: &str) -> ServiceResult<()> {
     let route = service.router().resolve(NameKind::Queue, queue).await?;
-    let is_served_here = route.shard.led().is_some();
-    if is_served_here { Ok(()) } else { Err(service.router().redirect(route.shard.id()).await) }
+    if route.shard.led().is_none() {
+        return Err(service.router().redirect(route.shard.id()).await);
+    }
+    Ok(())
 }
 
-/// Tells the directory that `queue` does not exist, so that its quotas have room for another one
-/// and topics stop waiting for it. If this fails, that happens a minute later, with its name.
-/// `token` is that of the name before the call that has left it unused.
+/// Tells the directory that `queue` does not exist, so that it no longer counts against its quotas, and
+/// topics stop waiting for it. If this fails, the same happens a minute later, when the name is freed.
+/// `token` is the one that the name had before the call that has left it unused.
 pub(in crate::service) async fn report_unused(service: &QueueService, queue: &str, token: u64) {
     if check_queue_exists(service, queue).await.is_err_and(|error| error.is_missing()) {
         let command = DirectoryCommand::ReportUnused { name: queue.to_owned(), token };

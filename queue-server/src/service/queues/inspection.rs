@@ -14,13 +14,16 @@ use crate::service::leader::shard_leader::ShardLeader;
 /// How long the rows of a queue are read to find its size.
 const MEASURING_TIME: Duration = Duration::from_secs(1);
 
+/// The size of the messages in a queue, before their encryption.
 #[derive(Default)]
 pub(in crate::service) struct QueueSize {
     pub(in crate::service) bytes: u64,
+    /// Whether the size is extrapolated, because the time did not suffice to read all rows.
     pub(in crate::service) is_sampled: bool,
 }
 
-/// An ack reads no row, so no counter has the bytes of a queue.
+/// Finds the size of a queue by reading its rows. No counter has it, because an ack reads no row, and so
+/// does not know the size of its message.
 pub(in crate::service) async fn measure(
     leader: ShardLeader<'_>,
     queue: QueueId,
@@ -44,10 +47,11 @@ pub(in crate::service) async fn measure(
     Ok(QueueSize { bytes: bytes / pass.seen.count.max(1) * count, is_sampled: true })
 }
 
+/// What is needed to describe why the messages of a queue wait.
 pub(in crate::service) fn wait_texts(leader: ShardLeader<'_>, queue: QueueId) -> WaitTexts {
     let ShardLeader { service, shard } = leader;
     let count =
-        shard.with_machine(|machine| service.node().consumers.count(machine, (shard.id(), queue)));
+        shard.with_machine(|machine| service.node().consumers.count(machine, shard.id(), queue));
     let cluster_id = service.node().cluster_id().unwrap_or_default();
     WaitTexts { cluster_id, has_consumers: count.is_ok_and(|count| count > 0) }
 }
@@ -58,16 +62,19 @@ pub(in crate::service) async fn inspect_queue_in(
 ) -> ServiceResult<InspectQueueReply> {
     let ShardLeader { service, shard } = leader;
     let (queue, _) = leader.resolve_ids(&call.queue, None).await?;
+
     let read = shard.read(|view| {
-        let consumers = service.node().consumers.list(view.machine, (shard.id(), queue), view.now);
+        let consumers = service.node().consumers.list(view.machine, shard.id(), queue, view.now);
         view.machine.inspect(view.rows, queue).map(|inspection| (inspection, consumers))
     });
     let (inspection, mut consumers) = flatten(read.await)?;
+
     for consumer in &mut consumers {
         let directory = service.router().directory()?;
         let name = directory.with_machine(|it| Some(it.key_pair(&consumer.key)?.name.clone()));
         consumer.key_name = name.ok().flatten().unwrap_or_default();
     }
+
     let size =
         if call.measure_bytes { measure(leader, queue).await? } else { QueueSize::default() };
 
@@ -85,6 +92,7 @@ pub(in crate::service) async fn inspect_queue_in(
         retrying: it.retrying,
         wait: it.limit.map(|limit| texts.describe(tercet_queue_core::Wait::TenantLimit(limit))),
     });
+
     Ok(InspectQueueReply {
         waits: inspection.waits.into_iter().map(|wait| texts.describe(wait)).collect(),
         blocked_groups: blocked_groups.collect(),

@@ -36,14 +36,20 @@ pub(in crate::service) fn page_limit(limit: u32) -> ServiceResult<usize> {
 pub(in crate::service) fn page<T>(
     mut items: Vec<T>,
     name: impl Fn(&T) -> &str,
-    (after, limit): (&str, usize),
+    after: &str,
+    limit: usize,
 ) -> (Vec<T>, String) {
     items.retain(|item| name(item) > after);
     items.sort_by(|a, b| name(a).cmp(name(b)));
+
     let has_more = items.len() > limit;
     items.truncate(limit);
-    let next = items.last().filter(|_| has_more).map(|last| name(last).to_owned());
-    (items, next.unwrap_or_default())
+
+    let next = match items.last() {
+        Some(last) if has_more => name(last).to_owned(),
+        _ => String::new(),
+    };
+    (items, next)
 }
 
 /// Merges the pages of all shards into one. A page is its items and the next cursor.
@@ -54,11 +60,16 @@ pub(in crate::service) fn merge<T>(
 ) -> (Vec<T>, String) {
     let has_more = pages.iter().any(|(_, next)| !next.is_empty());
     let items = pages.into_iter().flat_map(|(items, _)| items).collect();
-    let (items, next) = page(items, &name, ("", limit));
+    let (items, mut next) = page(items, &name, "", limit);
+
     // Even if all items fit into this page, a shard may have more.
-    let last =
-        items.last().filter(|_| has_more && next.is_empty()).map(|last| name(last).to_owned());
-    (items, last.unwrap_or(next))
+    if has_more
+        && next.is_empty()
+        && let Some(last) = items.last()
+    {
+        next = name(last).to_owned();
+    }
+    (items, next)
 }
 
 pub(in crate::service) async fn list_queues(
@@ -68,14 +79,16 @@ pub(in crate::service) async fn list_queues(
 ) -> ServiceResult<ListQueuesReply> {
     caller.set_scope(&mut call.scope, &[Permission::Read])?;
     let limit = page_limit(call.limit)?;
+
     let pages = from_all_shards(service, &call, NameKind::Queue, |shard, mut names| {
         names.retain(|name| is_listed_queue(&call, name));
         let names = queue_names(shard, names.into_iter().map(|it| (QueueId(0), it)).collect());
         let total = u32::try_from(names.len()).unwrap_or(u32::MAX);
-        let (queues, next) = page(names, |queue| &queue.queue, (&call.after, limit));
+        let (queues, next) = page(names, |queue| &queue.queue, &call.after, limit);
         ListQueuesReply { total, queues, next }
     });
     let pages = pages.await?;
+
     let total = pages.iter().map(|page| page.total).sum();
     let pages = pages.into_iter().map(|page| (page.queues, page.next)).collect();
     let (queues, next) = merge(pages, |queue: &QueueName| &queue.queue, limit);
@@ -88,13 +101,15 @@ pub(in crate::service) async fn list_queues_in(
 ) -> ServiceResult<ListQueuesReply> {
     let shard = leader.shard;
     let limit = page_limit(call.limit)?;
+
     let matching = shard.read(|view| {
         let queues = view.machine.queue_names().filter(|(_, name)| is_listed_queue(&call, name));
         queues.map(|(queue, name)| (queue, name.to_owned())).collect()
     });
+
     let names = queue_names(shard.id(), matching.await?);
     let total = u32::try_from(names.len()).unwrap_or(u32::MAX);
-    let (queues, next) = page(names, |queue| &queue.queue, (&call.after, limit));
+    let (queues, next) = page(names, |queue| &queue.queue, &call.after, limit);
     Ok(ListQueuesReply { total, queues, next })
 }
 
@@ -105,6 +120,7 @@ pub(in crate::service) async fn list_dead_letter_sources(
 ) -> ServiceResult<ListDeadLetterSourcesReply> {
     caller.set_scope(&mut call.scope, &[Permission::Read])?;
     let limit = page_limit(call.limit)?;
+
     let pages = in_all_shards(service, &call).await?.into_iter();
     let pages = pages.map(|page| (page.queues, page.next)).collect();
     let (queues, next) = merge(pages, |queue: &QueueName| &queue.queue, limit);
@@ -117,8 +133,11 @@ pub(crate) async fn dead_letter_sources(
     service: &QueueService,
     queue: &str,
 ) -> ServiceResult<Vec<String>> {
-    let (queue, limit) = (queue.to_owned(), MAX_PAGE_SIZE);
-    let call = ListDeadLetterSourcesRequest { queue, limit, ..Default::default() };
+    let call = ListDeadLetterSourcesRequest {
+        queue: queue.to_owned(),
+        limit: MAX_PAGE_SIZE,
+        ..Default::default()
+    };
     let pages = in_all_shards(service, &call).await?;
     Ok(pages.into_iter().flat_map(|page| page.queues).map(|name| name.queue).collect())
 }
@@ -130,14 +149,18 @@ pub(in crate::service) async fn list_sources_in(
     let ShardLeader { service, shard } = leader;
     let limit = page_limit(call.limit)?;
     service.router().resolve(NameKind::Queue, &call.queue).await?;
+
     let read_sources = shard.read(|view| {
         let sources = view.machine.dead_letter_sources(&call.queue);
-        let with_name = |queue| Some((queue, view.machine.status(queue)?.name));
-        sources.into_iter().filter_map(with_name).collect()
+        sources
+            .into_iter()
+            .filter_map(|queue| Some((queue, view.machine.status(queue)?.name)))
+            .collect()
     });
+
     let mut names = queue_names(shard.id(), read_sources.await?);
     names.retain(|name| is_in_scope(call.scope.as_ref(), &name.queue));
-    let (queues, next) = page(names, |queue| &queue.queue, (&call.after, limit));
+    let (queues, next) = page(names, |queue| &queue.queue, &call.after, limit);
     Ok(ListDeadLetterSourcesReply { queues, next })
 }
 
@@ -148,14 +171,20 @@ pub(in crate::service) async fn list_topics(
 ) -> ServiceResult<ListTopicsReply> {
     caller.set_scope(&mut call.scope, &[Permission::Read])?;
     let limit = page_limit(call.limit)?;
+
     let pages = from_all_shards(service, &call, NameKind::Topic, |shard, mut names| {
         names.retain(|name| is_listed_topic(&call, name));
         let total = u32::try_from(names.len()).unwrap_or(u32::MAX);
-        let (names, next) = page(names, |name| name, (&call.after, limit));
-        let topic = |topic| TopicName { topic, shard: shard.0, ..TopicName::default() };
-        ListTopicsReply { total, topics: names.into_iter().map(topic).collect(), next }
+        let (names, next) = page(names, |name| name, &call.after, limit);
+        let topics = names.into_iter().map(|topic| TopicName {
+            topic,
+            shard: shard.0,
+            ..TopicName::default()
+        });
+        ListTopicsReply { total, topics: topics.collect(), next }
     });
     let pages = pages.await?;
+
     let total = pages.iter().map(|page| page.total).sum();
     let pages = pages.into_iter().map(|page| (page.topics, page.next)).collect();
     let (topics, next) = merge(pages, |topic: &TopicName| &topic.topic, limit);
@@ -168,15 +197,17 @@ pub(in crate::service) async fn list_topics_in(
 ) -> ServiceResult<ListTopicsReply> {
     let shard = leader.shard;
     let limit = page_limit(call.limit)?;
+
     let statuses = shard.read(|view| {
         let topics = view.machine.topic_names();
         let matching = topics.filter(|(_, name)| is_listed_topic(&call, name));
         matching.filter_map(|(topic, _)| view.machine.topic_status(topic)).collect::<Vec<_>>()
     });
+
     let topics: Vec<TopicName> =
         statuses.await?.into_iter().map(|topic| topic_summary(topic, shard.id())).collect();
     let total = u32::try_from(topics.len()).unwrap_or(u32::MAX);
-    let (topics, next) = page(topics, |topic| &topic.topic, (&call.after, limit));
+    let (topics, next) = page(topics, |topic| &topic.topic, &call.after, limit);
     Ok(ListTopicsReply { total, topics, next })
 }
 
@@ -190,8 +221,8 @@ fn is_listed_topic(call: &ListTopicsRequest, name: &str) -> bool {
     matches_search(name, &call.search) && is_in_scope(call.scope.as_ref(), name)
 }
 
-/// One page of each shard. That of a shard without a leader is made `from_names` in the directory,
-/// which may have a name for a minute after its deletion.
+/// One page of each shard. If a shard has no leader, `from_names` makes its page from the names in the
+/// directory. These may include a name for a minute after its deletion.
 async fn from_all_shards<C: LeaderCall>(
     service: &QueueService,
     call: &C,
@@ -204,9 +235,11 @@ async fn from_all_shards<C: LeaderCall>(
             Ok(page) => return Ok(page),
             Err(error) => error,
         };
+
         if service.node().replica().has_working_leader(shard).await {
             return Err(error);
         }
+
         let directory = service.router().directory()?;
         let names = directory.read_via_leader(LEADER_TIMEOUT, |view| {
             view.machine.names_in(kind, shard).map(str::to_owned).collect::<Vec<_>>()
@@ -217,12 +250,9 @@ async fn from_all_shards<C: LeaderCall>(
 }
 
 fn queue_names(shard: ShardId, queues: Vec<(QueueId, String)>) -> Vec<QueueName> {
-    let name = |(queue, name): (QueueId, String)| QueueName {
-        queue: name,
-        queue_id: queue.0,
-        shard: shard.0,
-    };
-    queues.into_iter().map(name).collect()
+    let names =
+        queues.into_iter().map(|(id, queue)| QueueName { queue, queue_id: id.0, shard: shard.0 });
+    names.collect()
 }
 
 #[cfg(test)]
@@ -237,7 +267,7 @@ mod tests {
     fn a_list_that_changes_between_two_pages_skips_no_name() {
         let (mut current, mut after, mut listed) = (names(0..30), String::new(), Vec::new());
         loop {
-            let (shown, next) = page(current.clone(), |name| name, (&after, 10));
+            let (shown, next) = page(current.clone(), |name| name, &after, 10);
             current.retain(|name| !shown.contains(name));
             current.insert(0, format!("A-new-one-{}", listed.len()));
             listed.extend(shown);
@@ -247,7 +277,7 @@ mod tests {
             after = next;
         }
         assert_eq!(listed, names(0..30));
-        assert_eq!(page(current, |name| name, ("zzz", 10)), (Vec::new(), String::new()));
+        assert_eq!(page(current, |name| name, "zzz", 10), (Vec::new(), String::new()));
     }
 
     #[test]
@@ -256,8 +286,7 @@ mod tests {
         for limit in [1, 5, 20, 21, 50] {
             let (mut after, mut listed) = (String::new(), Vec::new());
             loop {
-                let page_of =
-                    |shard: &Vec<String>| page(shard.clone(), |name| name, (&after, limit));
+                let page_of = |shard: &Vec<String>| page(shard.clone(), |name| name, &after, limit);
                 let (shown, next) = merge(shards.iter().map(page_of).collect(), |name| name, limit);
                 assert!(shown.len() <= limit);
                 listed.extend(shown);

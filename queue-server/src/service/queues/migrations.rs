@@ -3,13 +3,11 @@
 
 use tercet_machine::ShardId;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{Command, OutgoingMigration};
+use tercet_queue_core::{self as machine, Command, OutgoingMigration};
 
 use crate::service::error::ServiceResult;
-use crate::service::leader::forwarding::at_leader;
-use crate::service::leader::forwarding::in_all_shards;
-use crate::service::leader::shard_leader::ShardLeader;
-use crate::service::leader::shard_leader::request_id;
+use crate::service::leader::forwarding::{at_leader, in_all_shards};
+use crate::service::leader::shard_leader::{ShardLeader, request_id};
 use crate::service::state::QueueService;
 
 /// Refuses: `ShardNotFound` if the target shard does not exist.
@@ -71,17 +69,20 @@ fn progress_reply(
     migration: &OutgoingMigration,
     messages_left: u64,
 ) -> GetMigrationReply {
-    let (phase, declined) = match migration.phase {
-        tercet_queue_core::MigrationPhase::Requested => (MigrationPhase::Requested, String::new()),
-        tercet_queue_core::MigrationPhase::DedupIds => (MigrationPhase::Windows, String::new()),
-        tercet_queue_core::MigrationPhase::Leases => (MigrationPhase::Leases, String::new()),
-        tercet_queue_core::MigrationPhase::Backlog => (MigrationPhase::Backlog, String::new()),
-        tercet_queue_core::MigrationPhase::Done => (MigrationPhase::Done, String::new()),
-        tercet_queue_core::MigrationPhase::Rejected(refusal) => {
-            (MigrationPhase::Declined, refusal.to_string())
-        }
-        tercet_queue_core::MigrationPhase::Cancelled => (MigrationPhase::Cancelled, String::new()),
+    let phase = match migration.phase {
+        machine::MigrationPhase::Requested => MigrationPhase::Requested,
+        machine::MigrationPhase::DedupIds => MigrationPhase::Windows,
+        machine::MigrationPhase::Leases => MigrationPhase::Leases,
+        machine::MigrationPhase::Backlog => MigrationPhase::Backlog,
+        machine::MigrationPhase::Done => MigrationPhase::Done,
+        machine::MigrationPhase::Rejected(_) => MigrationPhase::Declined,
+        machine::MigrationPhase::Cancelled => MigrationPhase::Cancelled,
     };
+    let declined = match migration.phase {
+        machine::MigrationPhase::Rejected(refusal) => refusal.to_string(),
+        _ => String::new(),
+    };
+
     GetMigrationReply {
         phase: phase.into(),
         from: from.0,

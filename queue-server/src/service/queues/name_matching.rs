@@ -1,8 +1,7 @@
 //! Finds queues and topics for protocols with case-insensitive names.
 
 use tercet_proto::queue::v1::GetTopicRequest;
-use tercet_queue_core::{NameKind, QueueMachine, is_queue_name};
-use tercet_queue_directory::DirectoryMachine;
+use tercet_queue_core::{NameKind, is_queue_name};
 
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::at_leader;
@@ -24,14 +23,19 @@ pub(crate) async fn match_name(
     if !is_queue_name(name) {
         return Ok(name.to_owned());
     }
+
     let directory = service.router().directory()?;
-    let spellings = |directory: &DirectoryMachine| directory.spellings(kind, name);
-    let local_spellings = directory.with_machine(spellings).map_err(ServiceError::not_applied)?;
+    let local_spellings = directory
+        .with_machine(|machine| machine.spellings(kind, name))
+        .map_err(ServiceError::not_applied)?;
     if local_spellings == [name] || exists_locally(service, kind, name)? {
         return Ok(name.to_owned());
     }
-    let current_spellings =
-        directory.read_via_leader(DIRECTORY_TIMEOUT, |view| spellings(view.machine)).await;
+
+    let current_spellings = directory
+        .read_via_leader(DIRECTORY_TIMEOUT, |view| view.machine.spellings(kind, name))
+        .await;
+
     // The directory keeps the names of deleted queues and topics for a minute.
     let mut existing = Vec::new();
     for spelling in current_spellings.map_err(ServiceError::not_applied)? {
@@ -45,6 +49,7 @@ pub(crate) async fn match_name(
             Err(error) => return Err(error),
         }
     }
+
     choose_spelling(name, existing)
 }
 
@@ -54,12 +59,13 @@ pub(crate) async fn check_topic_exists(service: &QueueService, topic: &str) -> S
 }
 
 fn exists_locally(service: &QueueService, kind: NameKind, name: &str) -> ServiceResult<bool> {
-    let exists = |machine: &QueueMachine| match kind {
+    let Some(route) = service.router().resolve_locally(kind, name)? else { return Ok(false) };
+
+    let exists = route.shard.with_machine(|machine| match kind {
         NameKind::Queue => machine.queue_id(name).is_some(),
         NameKind::Topic => machine.topic_id(name).is_some(),
-    };
-    let route = service.router().resolve_locally(kind, name)?;
-    Ok(route.is_some_and(|route| route.shard.with_machine(exists).unwrap_or(false)))
+    });
+    Ok(exists.unwrap_or(false))
 }
 
 /// Chooses the existing name that `name` refers to. An exact match wins. Otherwise it is the only
@@ -71,6 +77,9 @@ pub(crate) fn choose_spelling(name: &str, mut existing: Vec<String>) -> ServiceR
     if existing.is_empty() || existing.iter().any(|other| other == name) {
         return Ok(name.to_owned());
     }
-    let only_match = existing.pop().filter(|_| existing.is_empty());
-    Ok(only_match.ok_or(ServiceRefusal::NameAmbiguous)?)
+    if existing.len() > 1 {
+        return Err(ServiceRefusal::NameAmbiguous.into());
+    }
+
+    Ok(existing.remove(0))
 }

@@ -1,15 +1,15 @@
-//! Copies what the policy of a queue or topic denies to calls without TLS into the directory, where the node
-//! that gets a call can read it.
+//! The policy of a queue or topic can deny calls without TLS. That part is copied into the directory, so that
+//! the node that gets a call can check it locally.
 //!
-//! Invariant: the directory is never less strict than the stored policy. So it learns of a new denial before
-//! the change, and of the end of one afterwards.
+//! Invariant: the directory is never less strict than the stored policy. So a new denial is written to the
+//! directory before the change, and a denial that ends is removed from it afterwards.
 
 use tercet_queue_core::{NameKind, QueueMachine};
 use tercet_queue_directory::DirectoryCommand;
 
 use crate::config::Protection;
 use crate::service::access::resource_policy::{Denials, policy_key};
-use crate::service::error::{ServiceError, ServiceResult, ensure_honoured};
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::state::QueueService;
 
@@ -22,27 +22,39 @@ pub(in crate::service) async fn keeping_tls_policy<T>(
     denied: u8,
     change: impl Future<Output = ServiceResult<T>>,
 ) -> ServiceResult<T> {
-    // Another change would take a new denial, which is not stored yet, for one that has ended.
+    // A concurrent change would find a new denial that is not stored yet, and remove it from the directory.
     let _changing = service.name_locks().of(name).lock().await;
-    let router = service.router();
-    let require = |permissions| {
-        router.propose(DirectoryCommand::RequireTls { kind, name: name.to_owned(), permissions })
-    };
-    let mut listed =
-        router.directory()?.with_machine(|directory| directory.needs_tls(kind, name))?;
+
+    let directory = service.router().directory()?;
+    let mut listed = directory.with_machine(|machine| machine.needs_tls(kind, name))?;
     if denied != 0 {
         listed |= denied;
-        require(listed).await.map_err(ServiceError::not_applied)?;
+        require_tls(service, kind, name, listed).await.map_err(ServiceError::not_applied)?;
     }
+
     let result = change.await;
+
+    // After any other error the change may still be applied, so the directory stays as strict as it is.
     if matches!(result, Ok(_) | Err(ServiceError::Refused { .. })) {
         let stored = shard.with_machine(|machine| denied_in(machine, kind, name));
         let stored = stored.map_err(|error| ServiceError::from(error).after_change())?;
         if stored != listed {
-            require(stored).await.map_err(ServiceError::after_change)?;
+            require_tls(service, kind, name, stored).await.map_err(ServiceError::after_change)?;
         }
     }
     result
+}
+
+/// Stores in the directory which permissions on a queue or topic need TLS, as a bit set.
+async fn require_tls(
+    service: &QueueService,
+    kind: NameKind,
+    name: &str,
+    permissions: u8,
+) -> ServiceResult<()> {
+    let command = DirectoryCommand::RequireTls { kind, name: name.to_owned(), permissions };
+    service.router().propose(command).await?;
+    Ok(())
 }
 
 /// What the policy among these entries of the metadata denies without TLS, as a bit set.
@@ -55,23 +67,26 @@ pub(in crate::service) fn denied_by<'a>(
 ) -> ServiceResult<u8> {
     let policy = metadata.into_iter().find(|(key, _)| *key == policy_key(kind));
     let denials = policy.map(|(_, policy)| Denials::of(policy)).unwrap_or_default();
-    ensure_honoured(
-        !denials.has_others || service.node().ignored_protections.contains(&Protection::DenyPolicy),
-        "Tercet enforces no Deny statement but the one for aws:SecureTransport false",
-    )?;
+
+    if denials.has_others && !service.node().ignored_protections.contains(&Protection::DenyPolicy) {
+        let reason = "Tercet enforces no Deny statement but the one for aws:SecureTransport false";
+        return Err(ServiceRefusal::FieldUnusable.because(reason));
+    }
     Ok(denials.without_tls)
 }
 
+/// What the stored policy of a queue or topic denies without TLS, as a bit set.
 fn denied_in(machine: &QueueMachine, kind: NameKind, name: &str) -> u8 {
+    match stored_policy(machine, kind, name) {
+        Some(policy) => Denials::of(policy).without_tls,
+        None => 0,
+    }
+}
+
+fn stored_policy<'a>(machine: &'a QueueMachine, kind: NameKind, name: &str) -> Option<&'a String> {
     let metadata = match kind {
-        NameKind::Queue => {
-            machine.queue_id(name).and_then(|id| machine.attributes(id)).map(|it| &it.metadata)
-        }
-        NameKind::Topic => machine
-            .topic_id(name)
-            .and_then(|id| machine.topic_attributes(id))
-            .map(|it| &it.metadata),
+        NameKind::Queue => &machine.attributes(machine.queue_id(name)?)?.metadata,
+        NameKind::Topic => &machine.topic_attributes(machine.topic_id(name)?)?.metadata,
     };
-    let policy = metadata.and_then(|metadata| metadata.entries().get(policy_key(kind)));
-    policy.map_or(0, |policy| Denials::of(policy).without_tls)
+    metadata.entries().get(policy_key(kind))
 }

@@ -34,7 +34,7 @@ struct WatchedQueue {
     /// The leases that are not waited for: those of the test itself, and of failed attempts.
     abandoned: u64,
     failures: u32,
-    /// Since when its workers have had something to do, and have deleted nothing.
+    /// Since when its workers have had work, but have deleted no message.
     busy_since: Option<Instant>,
 }
 
@@ -57,11 +57,12 @@ impl WatchedQueue {
             self.busy_since = None;
             return false;
         }
+
         if self.busy_since.get_or_insert_with(Instant::now).elapsed() < PATIENCE {
             return true;
         }
 
-        // Whoever has no message and takes none is gone.
+        // The workers have run out of time. If they have no lease either, they count as gone.
         self.has_worker = counts.leased > self.abandoned;
         self.abandoned = counts.leased;
         self.failures += 1;

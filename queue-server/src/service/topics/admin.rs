@@ -1,19 +1,18 @@
 //! The calls that create, read, change and delete topics.
 
+use std::fmt::Display;
+
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{
-    Command, NameKind, QueueMachine, Refusal, Reply, TopicAttributes as Attributes, TopicChanges,
-    TopicCommand, is_topic_name,
+    Command, NameKind, Refusal, Reply, TopicAttributes as Attributes, TopicChanges, TopicCommand,
+    is_topic_name,
 };
 use tercet_queue_directory::Assignment;
 
-use crate::service::convert::{self};
-use crate::service::ensure_honoured;
+use crate::service::convert;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
-use crate::service::leader::forwarding::at_leader;
-use crate::service::leader::forwarding::in_shard;
-use crate::service::leader::shard_leader::ShardLeader;
-use crate::service::leader::shard_leader::request_id;
+use crate::service::leader::forwarding::{at_leader, in_shard};
+use crate::service::leader::shard_leader::{ShardLeader, request_id};
 use crate::service::queues::transport_policy::{denied_by, keeping_tls_policy};
 use crate::service::state::QueueService;
 use crate::sns::delivery_policy;
@@ -28,6 +27,7 @@ pub(in crate::service) struct FencedCreateTopic {
     token: u64,
 }
 
+/// First assigns the name to a shard in the directory, and then creates the topic in that shard.
 pub(in crate::service) async fn create_topic(
     service: &QueueService,
     call: CreateTopicRequest,
@@ -36,10 +36,12 @@ pub(in crate::service) async fn create_topic(
         return Err(Refusal::NameInvalid.into());
     }
     requested_attributes(&call)?.check(&call.topic)?;
+
     let Assignment { location, token } =
         service.router().place(NameKind::Topic, &call.topic, "").await?;
     // Fails early if the request id belongs to another shard.
     request_id(call.request, location.shard)?;
+
     in_shard(service, location.shard, &FencedCreateTopic { call, token }).await
 }
 
@@ -51,6 +53,7 @@ pub(in crate::service) async fn create_topic_in(
     let request = request_id(call.request, shard.id())?;
     let attributes = requested_attributes(&call)?;
     let denied = denied_by(leader.service, NameKind::Topic, attributes.metadata.entries())?;
+
     let command =
         Command::Topic(TopicCommand::Create { name: call.topic.clone(), attributes, token });
     let creation = leader.propose(request, &command);
@@ -77,13 +80,12 @@ pub(in crate::service) async fn set_topic_in(
     call: SetTopicAttributesRequest,
 ) -> ServiceResult<SetTopicAttributesReply> {
     check_topic(call.attributes.as_ref())?;
-    let denied = denied_by(
-        leader.service,
-        NameKind::Topic,
-        call.attributes.iter().flat_map(|it| &it.metadata),
-    )?;
+    let metadata = call.attributes.iter().flat_map(|attributes| &attributes.metadata);
+    let denied = denied_by(leader.service, NameKind::Topic, metadata)?;
+
     let changes = convert::topic_changes(call.attributes.unwrap_or_default(), call.remove_metadata);
     let changes = TopicChanges { expected_metadata: call.expected_metadata, ..changes };
+
     let command = TopicCommand::Set { name: call.topic.clone(), changes };
     let change = change_topic(leader, call.request, command);
     keeping_tls_policy(leader, NameKind::Topic, &call.topic, denied, change).await?;
@@ -100,15 +102,17 @@ pub(in crate::service) async fn delete_topic_in(
     Ok(DeleteTopicReply {})
 }
 
-/// The size limit of a topic, by this node's replica if it has one. It checks no permission.
+/// The largest message of a topic, in bytes. It is read from this node's replica if there is one, and
+/// otherwise from the leader. It checks no permission.
 pub(crate) async fn topic_size_limit(service: &QueueService, topic: &str) -> ServiceResult<u32> {
-    let limit = |machine: &QueueMachine| {
-        Some(machine.topic_attributes(machine.topic_id(topic)?)?.max_message_bytes)
-    };
     let route = service.router().resolve(NameKind::Topic, topic).await?;
-    if let Some(limit) = route.shard.with_machine(limit).flatten() {
+    let local = route.shard.with_machine(|machine| {
+        Some(machine.topic_attributes(machine.topic_id(topic)?)?.max_message_bytes)
+    });
+    if let Some(limit) = local.flatten() {
         return Ok(limit);
     }
+
     let reply = at_leader(service, GetTopicRequest { topic: topic.to_owned() }).await?;
     Ok(reply.attributes.unwrap_or_default().max_message_bytes())
 }
@@ -125,20 +129,31 @@ pub(super) async fn change_topic(
 
 fn check_topic(attributes: Option<&TopicAttributes>) -> ServiceResult<()> {
     let Some(wire) = attributes else { return Ok(()) };
-    let is_known = wire.signature.is_none() || convert::signature(wire.signature()).is_some();
-    ensure_honoured(is_known, "signature has an unknown value")?;
-    delivery_policy::of_topic(&wire.metadata).map(drop).map_err(invalid_delivery_policy)
+    if wire.signature.is_some() && convert::signature(wire.signature()).is_none() {
+        return Err(unknown_value("signature"));
+    }
+
+    delivery_policy::of_topic(&wire.metadata).map_err(invalid_delivery_policy)?;
+    Ok(())
 }
 
-pub(super) fn invalid_delivery_policy(reason: String) -> ServiceError {
-    ServiceRefusal::FieldUnusable
-        .because("the delivery policy is invalid: ".to_owned() + &{ reason })
+/// The refusal of an enum value that this release does not know.
+pub(super) fn unknown_value(field: &str) -> ServiceError {
+    ServiceRefusal::FieldUnusable.because(format!("{field} has an unknown value"))
 }
 
-/// The leader checks them again, because the node that has forwarded the call may have a newer release.
+pub(super) fn invalid_delivery_policy(reason: impl Display) -> ServiceError {
+    ServiceRefusal::FieldUnusable.because(format!("the delivery policy is invalid: {reason}"))
+}
+
+/// Checks and converts the attributes of a new topic. The leader does this again, because the node that has
+/// forwarded the call may run a newer release.
 fn requested_attributes(call: &CreateTopicRequest) -> ServiceResult<Attributes> {
-    ensure_honoured(i32::from(call.filter()) == call.filter, "filter has an unknown value")?;
+    if i32::from(call.filter()) != call.filter {
+        return Err(unknown_value("filter"));
+    }
     check_topic(call.attributes.as_ref())?;
+
     let changes = convert::topic_changes(call.attributes.clone().unwrap_or_default(), Vec::new());
     let filter = convert::filter_kind(call.filter());
     Ok(Attributes { filter, ..Attributes::default() }.changed(changes))

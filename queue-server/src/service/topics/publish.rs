@@ -4,19 +4,17 @@ use std::collections::BTreeSet;
 
 use tercet_proto::queue::v1::*;
 use tercet_proto::sqs::sent_times;
-use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::limits::MAX_PREFETCHED_COPIES;
 use tercet_queue_core::{
-    Command, NameKind, NotifyFormat, Publication, PublishOptions, Refusal, Reply, TopicCommand,
-    TopicId, is_fifo,
+    Command, IdempotencyKey, NameKind, NotifyFormat, Publication, PublishOptions, Refusal, Reply,
+    TopicCommand, TopicId, is_fifo,
 };
 use tercet_replica::Applied;
 
-use crate::service::convert::{self};
-use crate::service::error::{ServiceError, ServiceResult, ensure_honoured};
+use crate::service::convert;
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::confirm_missing;
-use crate::service::leader::shard_leader::ShardLeader;
-use crate::service::leader::shard_leader::request_id;
+use crate::service::leader::shard_leader::{ShardLeader, request_id};
 use crate::service::messages::notifications::{
     PublishedMessage, fits_into_notification, sign_ahead,
 };
@@ -29,14 +27,12 @@ pub(in crate::service) async fn publish_in(
     leader: ShardLeader<'_>,
     call: PublishRequest,
 ) -> ServiceResult<PublishReply> {
-    let ShardLeader { service, shard } = leader;
+    let shard = leader.shard;
     let request = request_id(call.request, shard.id())?;
     let topic = find_topic(leader, &call.topic, request).await?;
     shard.check_disk_space().map_err(ServiceError::not_applied)?;
-    let bytes = call.messages.iter().map(|message| message.body.len() as u64).sum();
-    let counters = service.node().request_counters();
-    counters.count(shard.id(), topic.0, CountedRequest::publish(call.messages.len()));
-    counters.add(shard.id(), topic.0, CountedRequest::PublishBytes, bytes);
+    count_publish(leader, topic, &call);
+
     let content_dedup = shard.with_machine(|machine| {
         machine.topic_attributes(topic).is_some_and(|topic| topic.content_dedup)
     })?;
@@ -45,12 +41,12 @@ pub(in crate::service) async fn publish_in(
         allows_unmatched: call.allow_unmatched,
         ..publish_options(leader, topic, call.messages.len()).await?
     };
+
     let is_fifo = is_fifo(&call.topic);
-    let messages = call
-        .messages
-        .into_iter()
-        .map(|message| convert::publication(message, content_dedup, is_fifo));
-    let messages: Vec<_> = messages.collect::<Result<_, _>>()?;
+    let mut messages = Vec::with_capacity(call.messages.len());
+    for message in call.messages {
+        messages.push(convert::publication(message, content_dedup, is_fifo)?);
+    }
     check_notification_sizes(leader, topic, &messages)?;
 
     let mut command = Command::Topic(TopicCommand::Publish { topic, messages, options });
@@ -65,13 +61,24 @@ pub(in crate::service) async fn publish_in(
         },
         other => return Err(other.into()),
     };
+
     if !is_fifo {
         sign_notifications(leader, &call.topic, &command, &reply);
     }
     Ok(reply)
 }
 
-/// Refuses a message that a queue would get as a notification that fits into no reply.
+/// Adds a publish to the request counters of its topic.
+fn count_publish(leader: ShardLeader<'_>, topic: TopicId, call: &PublishRequest) {
+    let shard = leader.shard.id();
+    let bytes = call.messages.iter().map(|message| message.body.len() as u64).sum();
+
+    let counters = leader.service.node().request_counters();
+    counters.count(shard, topic.0, CountedRequest::publish(call.messages.len()));
+    counters.add(shard, topic.0, CountedRequest::PublishBytes, bytes);
+}
+
+/// Refuses a message that a queue would get as an SNS notification, if that is too large for a reply.
 fn check_notification_sizes(
     leader: ShardLeader<'_>,
     topic: TopicId,
@@ -84,11 +91,13 @@ fn check_notification_sizes(
     let has_notifications = leader.shard.with_machine(|machine| {
         machine.endpoint_queues(topic).any(|queue| queue.format == NotifyFormat::Sns)
     })?;
-    ensure_honoured(
-        !has_notifications,
-        "the message has so many control characters that its JSON notification would be too large \
-         to receive; encode it as Base64, or turn on raw message delivery",
-    )
+    if has_notifications {
+        return Err(ServiceRefusal::FieldUnusable.because(
+            "the message has so many control characters that its JSON notification would be too large \
+             to receive; encode it as Base64, or turn on raw message delivery",
+        ));
+    }
+    Ok(())
 }
 
 /// Starts to sign the published messages that a queue has got as notifications of SNS.
@@ -101,13 +110,17 @@ fn sign_notifications(
     let Command::Topic(TopicCommand::Publish { topic, messages, options }) = command else {
         unreachable!("the command is a publish");
     };
+
     let found = leader.shard.with_machine(|machine| {
         let queues = machine.endpoint_queues(*topic).filter(|it| it.format == NotifyFormat::Sns);
         let subscriptions: BTreeSet<_> = queues.map(|queue| queue.subscription).collect();
-        let attributes = machine.topic_attributes(*topic).filter(|_| !subscriptions.is_empty())?;
-        Some((subscriptions, attributes.clone()))
+        if subscriptions.is_empty() {
+            return None;
+        }
+        Some((subscriptions, machine.topic_attributes(*topic)?.clone()))
     });
     let Ok(Some((subscriptions, attributes))) = found else { return };
+
     let published = messages.iter().zip(&options.matches.recipients).zip(&reply.ids);
     for (((message, recipients), id), sent_ms) in published.zip(sent_times(&reply.sent_ms)) {
         if recipients.queues.iter().any(|queue| subscriptions.contains(queue)) {
@@ -132,14 +145,15 @@ async fn find_topic(
     if let Some(topic) = shard.with_machine(|machine| machine.topic_id(name))? {
         return Ok(topic);
     }
+
     // A new leader may not have applied the creation of the topic yet.
     if let Some(topic) = shard.read(|view| view.machine.topic_id(name)).await? {
         return Ok(topic);
     }
+
     let missing = ServiceError::topic_not_found();
     let has_request_id = request != tercet_machine::RequestId::NONE;
-    Err(confirm_missing(service, shard.id(), (NameKind::Topic, name), has_request_id, missing)
-        .await)
+    Err(confirm_missing(service, shard.id(), NameKind::Topic, name, has_request_id, missing).await)
 }
 
 /// Runs the filters for a publish, and proposes it with their result. If the subscriptions have
@@ -153,13 +167,15 @@ async fn match_and_propose(
     let ShardLeader { service, shard } = leader;
     let quotas = &service.node().quotas;
     command.check_sizes()?;
+
     // A retry gets the reply of its first attempt, whatever the quotas and the filters say now.
     if !shard.is_new(request) {
         return leader.propose(request, command).await;
     }
+
     quotas.check_not_exhausted(name).inspect_err(|error| leader.record_limit(command, error))?;
     let party = quotas.party_of(name);
-    let mut held = None;
+    let mut pinned = None;
     loop {
         let Command::Topic(TopicCommand::Publish { topic, messages, options }) = &mut *command
         else {
@@ -172,12 +188,15 @@ async fn match_and_propose(
             Err(error) if error.is_refusal(Refusal::TopicMissing) => {}
             Err(error) => return Err(error),
         }
+
         match leader.propose(request, command).await {
             Err(error) if error.is_refusal(Refusal::TopicChanged) => {}
             result => return result,
         }
-        if held.is_none() {
-            held = Some(service.matchers().hold_subscriptions(shard.id(), topic).await);
+
+        // Further changes of the subscriptions wait, so that they cannot starve this publish.
+        if pinned.is_none() {
+            pinned = Some(service.matchers().pin_subscriptions(shard.id(), topic).await);
         }
     }
 }
@@ -190,7 +209,10 @@ async fn publish_options(
 ) -> ServiceResult<PublishOptions> {
     let ShardLeader { service, shard } = leader;
     let node = service.node();
-    let (mut options, mut elsewhere) = (PublishOptions::default(), Vec::new());
+
+    let mut options = PublishOptions::default();
+    // The optional endpoints that are not in this shard, and may not exist at all.
+    let mut elsewhere = Vec::new();
     shard.with_machine(|machine| {
         for queue in machine.endpoint_queues(topic) {
             if let Some(flow) = machine.flow_of(queue.subscription)
@@ -208,15 +230,20 @@ async fn publish_options(
         }
     })?;
     options.deduplicating.truncate(MAX_PREFETCHED_COPIES / count.max(1));
+
     if !elsewhere.is_empty() {
         service.router().directory()?.with_machine(|directory| {
             elsewhere.retain(|(_, name)| !directory.is_queue_expected(name));
         })?;
     }
-    // The local directory may lag. In doubt the message waits for its queue.
-    let lookups = elsewhere.iter().map(|(subscription, name)| async move {
-        matches!(find_shard(service, name).await, Ok(None)).then_some(*subscription)
-    });
-    options.missing = futures::future::join_all(lookups).await.into_iter().flatten().collect();
+
+    // The local directory may lag, so each of them is looked up. In doubt the message waits for its queue.
+    let lookups = elsewhere.iter().map(|(_, name)| find_shard(service, name));
+    let shards = futures::future::join_all(lookups).await;
+    for ((subscription, _), shard) in elsewhere.iter().zip(shards) {
+        if matches!(shard, Ok(None)) {
+            options.missing.push(*subscription);
+        }
+    }
     Ok(options)
 }

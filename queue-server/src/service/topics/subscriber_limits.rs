@@ -1,4 +1,9 @@
-//! Refuses a subscription that is too costly when it is made or changed, so that no publish fails because of it.
+//! Refuses a subscription that is too costly when it is made or changed, so that no publish fails because of
+//! it later.
+//!
+//! A *guest* is a subscriber that does not manage the topic.
+
+use std::fmt::Display;
 
 use tercet_queue_core::limits::{GUEST_SHARES, MAX_GUEST_COMPARISONS, MAX_GUEST_SUBSCRIPTIONS};
 use tercet_queue_core::{Refusal, SubscriptionAttributes};
@@ -9,8 +14,8 @@ use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::parts::matchers::run_on;
 use crate::service::state::QueueService;
 
-/// Returns the comparisons of a policy. The state machine stores it without reading it. Refuses:
-/// `FilterPolicyInvalid`.
+/// Checks a filter policy, and returns the number of its comparisons. The leader does this, because the state
+/// machine stores a policy without reading it. Refuses: `FilterPolicyInvalid`.
 pub(super) async fn check_policy(
     service: &QueueService,
     topic: &str,
@@ -24,13 +29,14 @@ pub(super) async fn check_policy(
     let party = node.quotas.party_of(subscription.subscriber(topic));
     let scope = subscription.filter_scope;
     let policy = subscription.filter_policy.clone();
-    run_on(&node.pool, &party, move || scope.check_policy(&policy))
-        .await?
-        .map_err(|reason| invalid(&reason))
+    let checked = run_on(&node.pool, &party, move || scope.check_policy(&policy)).await?;
+    checked.map_err(invalid_policy)
 }
 
-/// Checks that a guest, and all guests together, stay within their limits if its subscription `name` has so many comparisons. Refuses:
-/// `TooManySubscriptions`, `FilterPolicyInvalid`.
+/// Checks that a guest, and all guests together, stay within their limits if the subscription `name` has
+/// this many `comparisons`.
+///
+/// Refuses: `TooManySubscriptions`, `FilterPolicyInvalid`.
 pub(super) async fn check_guest_share(
     ShardLeader { service, shard }: ShardLeader<'_>,
     author: &Author,
@@ -64,7 +70,7 @@ pub(super) async fn check_guest_share(
     .await?
 }
 
-/// Checks that `who` has room for one more subscription beside the `others`.
+/// Checks that `who` may have one more subscription besides the `others`.
 fn check_shares(
     others: &[SubscriptionAttributes],
     comparisons: usize,
@@ -87,7 +93,7 @@ fn check_shares(
     let total = comparisons + counts.sum::<usize>();
     let max_total = shares * MAX_GUEST_COMPARISONS;
     if total > max_total {
-        return Err(invalid(&format!(
+        return Err(invalid_policy(format!(
             "the policies of {who} would have {total} patterns together, and may have {max_total}; all exact \
              values of a key count as one"
         )));
@@ -95,7 +101,7 @@ fn check_shares(
     Ok(())
 }
 
-fn invalid(reason: &str) -> ServiceError {
+fn invalid_policy(reason: impl Display) -> ServiceError {
     let refusal = Refusal::FilterPolicyInvalid;
     ServiceError::Refused { number: refusal.number(), text: format!("{refusal}: {reason}") }
 }

@@ -3,7 +3,6 @@
 
 use bytes::Bytes;
 use subtle::ConstantTimeEq as _;
-use tercet_proto::queue::v1::Subscription;
 use tercet_proto::queue::v1::subscription::Endpoint;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{
@@ -16,22 +15,21 @@ use tercet_telemetry::{AuditKind, origin_of};
 use tokio::sync::OwnedRwLockWriteGuard;
 
 use crate::push::{
-    bind_secret, generate_secret, is_valid_publisher_key, is_valid_secret, split_secret,
+    bind_secret, generate_secret, has_publisher_key, is_valid_publisher_key, is_valid_secret,
 };
 use crate::service::access::author::Author;
-use crate::service::convert::{self, ReplacedFields};
-use crate::service::ensure_honoured;
+use crate::service::convert::{self, ReplacedFields, TargetQueues};
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::{at_leader, at_leader_as};
 use crate::service::leader::leader_call::WithAuthor;
-use crate::service::leader::shard_leader::ShardLeader;
-use crate::service::leader::shard_leader::request_id;
+use crate::service::leader::shard_leader::{ShardLeader, request_id};
 use crate::service::queues::admin::{address_of, check_takes_dead_letters};
 use crate::service::queues::inspection::{QueueSize, measure};
 use crate::service::queues::lists::{page, page_limit};
 use crate::service::state::QueueService;
-use crate::service::topics::admin::change_topic;
-use crate::service::topics::admin::{invalid_delivery_policy, unify_topic_not_found};
+use crate::service::topics::admin::{
+    change_topic, invalid_delivery_policy, unify_topic_not_found, unknown_value,
+};
 use crate::service::topics::subscriber_limits::{check_guest_share, check_policy};
 use crate::service::{AuditEntry, Caller};
 use crate::sns::delivery_policy::DeliveryPolicy;
@@ -60,7 +58,7 @@ pub(in crate::service) async fn subscribe(
     call: SubscribeRequest,
     caller: &Caller,
 ) -> ServiceResult<SubscribeReply> {
-    // Otherwise the first notification would wait for the key, and for the directory.
+    // The signing key is created now. Otherwise the first notification would have to wait for that.
     if call.subscription.as_ref().is_some_and(|it| it.format() == ContentFormat::Sns) {
         service.node().notifier.keys.wait().await;
     }
@@ -75,15 +73,15 @@ pub(in crate::service) async fn subscribe_in(
     let ShardLeader { service, shard } = leader;
     let request = request_id(call.request, shard.id())?;
     let mut requested = checked_subscription(call.subscription)?;
-    let [endpoint, dead_letters] = convert::target_queues(&requested);
-    let queues = [address_of(service, endpoint).await?, address_of(service, dead_letters).await?];
-    check_takes_dead_letters(service, dead_letters).await?;
+    let queues = find_target_queues(service, &requested).await?;
+
     let secret = match requested.secret.as_str() {
         "" => generate_secret(),
         given => bind_secret(given, &requested.publisher_key),
     };
     let secret = service.node().data_keys.sealer().await?.encrypt(&secret);
     let sealed_url = seal_url(service, &call.topic, &author, &mut requested).await?;
+
     let mut attributes = convert::subscription_attributes(requested, queues, secret)?;
     attributes.sealed_url = sealed_url.unwrap_or_default();
     attributes.creator = author.creator();
@@ -93,9 +91,11 @@ pub(in crate::service) async fn subscribe_in(
     let _changing = begin_change(leader, &call.topic).await?;
     check_guest_share(leader, &author, &call.topic, &call.name, comparisons).await?;
 
-    let (topic, name) = (call.topic.clone(), call.name.clone());
+    let topic = call.topic.clone();
+    let name = call.name.clone();
     let notice = notice(shard, &topic, &name, attributes.state)?;
     let command = Command::Topic(TopicCommand::Subscribe { topic, name, attributes, notice });
+
     match leader.propose(request, &command).await.map_err(unify_topic_not_found)?.reply {
         Reply::Subscribed { queue } => {
             let secret = stored_secret(leader, |machine| machine.subscription_status(queue))?;
@@ -105,42 +105,45 @@ pub(in crate::service) async fn subscribe_in(
     }
 }
 
+/// Looks up the queues that a subscription sends to. Refuses: `PermissionDenied` if its dead-letter queue does
+/// not allow that.
+async fn find_target_queues(
+    service: &QueueService,
+    subscription: &Subscription,
+) -> ServiceResult<TargetQueues> {
+    let [endpoint, dead_letters] = convert::target_queues(subscription);
+    let queues = TargetQueues {
+        endpoint: address_of(service, endpoint).await?,
+        dead_letter: address_of(service, dead_letters).await?,
+    };
+
+    check_takes_dead_letters(service, dead_letters).await?;
+    Ok(queues)
+}
+
+/// Changes the fields of a subscription that the call sets.
 pub(in crate::service) async fn set_subscription_in(
     leader: ShardLeader<'_>,
     WithAuthor { call, author }: WithAuthor<SetSubscriptionRequest>,
 ) -> ServiceResult<SetSubscriptionReply> {
     let ShardLeader { service, shard } = leader;
     let mut requested = checked_subscription(call.subscription)?;
-    ensure_honoured(call.set_filters || requested.filters.is_empty(), "filters needs set_filters")?;
-    ensure_honoured(
-        call.set_dead_letter_queue || requested.dead_letter_queue.is_empty(),
-        "dead_letter_queue needs set_dead_letter_queue",
-    )?;
-    let [endpoint, dead_letters] = convert::target_queues(&requested);
-    let queues = [address_of(service, endpoint).await?, address_of(service, dead_letters).await?];
-    check_takes_dead_letters(service, dead_letters).await?;
-    ensure_honoured(
-        !call.renew_secret || requested.secret.is_empty(),
-        "renew_secret generates a secret, so none may be given",
-    )?;
-    let sealer = service.node().data_keys.sealer().await?;
-    let mut secret = None;
-    if call.renew_secret || !requested.secret.is_empty() {
-        let current = shard.read(|view| find_subscription(view.machine, &call.topic, &call.name));
-        let current = current.await?.map(|status| status.attributes.secret);
-        let current = current.and_then(|secret| service.node().data_keys.decrypt(&secret));
-        let is_bound = current.as_ref().is_some_and(|it| !split_secret(it).1.is_empty());
-        ensure_honoured(
-            !is_bound || !requested.publisher_key.is_empty(),
-            "the secret of this subscription belongs to its publisher, who has to change it",
-        )?;
-        let new = match call.renew_secret {
-            true => generate_secret(),
-            false => bind_secret(&requested.secret, &requested.publisher_key),
-        };
-        // Storing the current secret again would displace the previous one.
-        secret = Some(new).filter(|new| Some(new) != current.as_ref());
+    if !call.set_filters && !requested.filters.is_empty() {
+        return Err(ServiceRefusal::FieldUnusable.because("filters needs set_filters"));
     }
+    if !call.set_dead_letter_queue && !requested.dead_letter_queue.is_empty() {
+        return Err(
+            ServiceRefusal::FieldUnusable.because("dead_letter_queue needs set_dead_letter_queue")
+        );
+    }
+    let queues = find_target_queues(service, &requested).await?;
+    if call.renew_secret && !requested.secret.is_empty() {
+        let reason = "renew_secret generates a secret, so none may be given";
+        return Err(ServiceRefusal::FieldUnusable.because(reason));
+    }
+
+    let sealer = service.node().data_keys.sealer().await?;
+    let secret = new_secret(leader, &call.topic, &call.name, &requested, call.renew_secret).await?;
     let replaced = ReplacedFields {
         filters: call.set_filters,
         dead_letter: call.set_dead_letter_queue,
@@ -150,6 +153,7 @@ pub(in crate::service) async fn set_subscription_in(
     let sealed_url = seal_url(service, &call.topic, &author, &mut requested).await?;
     let mut changes = convert::subscription_changes(requested, queues, replaced);
     changes.sealed_url = sealed_url;
+
     let _changing = begin_change(leader, &call.topic).await?;
     if let Some(current) = check_owner(leader, &call.topic, &call.name, &author).await? {
         record_author(&mut changes, &current.attributes, &call.topic, &author);
@@ -158,22 +162,55 @@ pub(in crate::service) async fn set_subscription_in(
         if changes.filter_policy.is_some() || changes.filter_scope.is_some() {
             let comparisons = check_policy(service, &call.topic, &changed).await?;
             check_guest_share(leader, &author, &call.topic, &call.name, comparisons).await?;
-            // The command has both, so that the stored policy is always one that was checked.
+            // The command sets both, so that the stored pair of policy and scope is always one that was checked.
             changes.filter_scope = Some(changed.filter_scope);
             changes.filter_policy = Some(changed.filter_policy);
         }
     }
 
-    let (topic, name) = (call.topic.clone(), call.name.clone());
+    let topic = call.topic.clone();
+    let name = call.name.clone();
     let notice = notice(shard, &topic, &name, changes.state.unwrap_or_default())?;
     let command = TopicCommand::SetSubscription { topic, name, changes, notice };
     change_topic(leader, call.request, command).await?;
+
     let secret = if call.renew_secret {
         stored_secret(leader, |machine| find_subscription(machine, &call.topic, &call.name))?
     } else {
         String::new()
     };
     Ok(SetSubscriptionReply { secret })
+}
+
+/// The secret to store for a change of a subscription, or `None` if its secret stays. If `renews`, one is
+/// generated.
+async fn new_secret(
+    ShardLeader { service, shard }: ShardLeader<'_>,
+    topic: &str,
+    name: &str,
+    requested: &Subscription,
+    renews: bool,
+) -> ServiceResult<Option<String>> {
+    if !renews && requested.secret.is_empty() {
+        return Ok(None);
+    }
+
+    let status = shard.read(|view| find_subscription(view.machine, topic, name)).await?;
+    let current =
+        status.and_then(|status| service.node().data_keys.decrypt(&status.attributes.secret));
+    if current.as_deref().is_some_and(has_publisher_key) && requested.publisher_key.is_empty() {
+        let reason =
+            "the secret of this subscription belongs to its publisher, who has to change it";
+        return Err(ServiceRefusal::FieldUnusable.because(reason));
+    }
+
+    let new = if renews {
+        generate_secret()
+    } else {
+        bind_secret(&requested.secret, &requested.publisher_key)
+    };
+    // Storing the current secret again would displace the previous one.
+    if current.as_ref() == Some(&new) { Ok(None) } else { Ok(Some(new)) }
 }
 
 pub(in crate::service) async fn unsubscribe_in(
@@ -214,8 +251,10 @@ async fn check_owner(
     )))
 }
 
-/// The creator stays for as long as the endpoint does, so that no later change hides a thief. A guest who sets a
-/// filter pays for it.
+/// Records in `changes` who has made them.
+///
+/// The creator changes only with the endpoint. Otherwise any later change would hide who has diverted the
+/// messages. A guest who sets a filter pays for it.
 fn record_author(
     changes: &mut SubscriptionChanges,
     current: &SubscriptionAttributes,
@@ -250,19 +289,20 @@ pub(crate) async fn answer_subscriber(
     call: SubscriberRequest,
 ) -> ServiceResult<String> {
     // Anybody can call this, so an unknown name must cost no round trip.
-    service
-        .router()
-        .resolve_locally(NameKind::Topic, &call.topic)?
-        .ok_or(ServiceRefusal::LinkInvalid)?;
+    if service.router().resolve_locally(NameKind::Topic, &call.topic)?.is_none() {
+        return Err(ServiceRefusal::LinkInvalid.into());
+    }
+
     let action = if call.cancels { "CancelSubscription" } else { "ConfirmSubscription" };
     let subject = format!("{} of {}", call.name, call.topic);
-    let answer = at_leader(service, call).await;
-    if answer.is_ok() {
-        AuditEntry::new(caller, action, &subject, AuditKind::Change).finish(None);
+    match at_leader(service, call).await {
+        Ok(arn) => {
+            AuditEntry::new(caller, action, &subject, AuditKind::Change).finish(None);
+            Ok(arn)
+        }
+        Err(error) if error.is_missing() => Err(ServiceRefusal::LinkInvalid.into()),
+        Err(error) => Err(error),
     }
-    answer.map_err(
-        |error| if error.is_missing() { ServiceRefusal::LinkInvalid.into() } else { error },
-    )
 }
 
 pub(in crate::service) async fn answer_subscriber_in(
@@ -275,26 +315,28 @@ pub(in crate::service) async fn answer_subscriber_in(
         Some((view.machine.topic_attributes(status.topic)?.arn.clone(), status.attributes))
     });
     let (arn, current) = lookup.await?.ok_or(ServiceRefusal::LinkInvalid)?;
+
     let key = sns::metadata_key(links::AUTHENTICATED);
     let is_protected = current.metadata.entries().contains_key(&key);
-    let state = if cancels { State::Cancelled } else { State::Confirmed };
-    let is_right = |secret: String| {
+    let has_right_token = service.node().data_keys.decrypt(&current.secret).is_some_and(|secret| {
         links::token(&name, &secret, cancels).as_bytes().ct_eq(token.as_bytes()).into()
-    };
+    });
     // A subscription that an operator has named stays until an operator removes it.
     let may_cancel = sns::is_random_uuid(&name) && !is_protected && current.state != State::Pending;
-    let is_entitled = service.node().data_keys.decrypt(&current.secret).is_some_and(is_right)
-        && (!cancels || may_cancel);
-    if !(is_entitled
-        && current.is_of_sns()
-        && matches!(current.endpoint, SubscriptionEndpoint::Http { .. }))
-    {
+    let has_links =
+        current.is_of_sns() && matches!(current.endpoint, SubscriptionEndpoint::Http { .. });
+    if !has_right_token || !has_links || (cancels && !may_cancel) {
         return Err(ServiceRefusal::LinkInvalid.into());
     }
+
+    let state = if cancels { State::Cancelled } else { State::Confirmed };
     let protects = is_authenticated && !is_protected;
     if state != current.state || protects {
-        let metadata = protects.then(|| (key, Some(true.to_string()))).into_iter().collect();
-        let changes = SubscriptionChanges { state: Some(state), metadata, ..Default::default() };
+        let mut changes = SubscriptionChanges { state: Some(state), ..Default::default() };
+        if protects {
+            changes.metadata.insert(key, Some(true.to_string()));
+        }
+
         let _changing = begin_change(leader, &topic).await?;
         let notice = notice(shard, &topic, &name, state)?;
         let command = TopicCommand::SetSubscription { topic, name, changes, notice };
@@ -303,8 +345,8 @@ pub(in crate::service) async fn answer_subscriber_in(
     Ok(arn)
 }
 
-/// Returns the sealed URL of a subscription, if it has one, and leaves in its place what may be stored in
-/// clear: the host, and a hash by which the state machine tells two URLs apart.
+/// Returns the sealed URL of a subscription, if it has one. It replaces the URL in `subscription` by what may
+/// be stored unencrypted: the host, and a hash by which the state machine tells two URLs apart.
 ///
 /// Refuses: `EndpointInvalid`, `PermissionDenied`.
 async fn seal_url(
@@ -317,6 +359,7 @@ async fn seal_url(
     if !is_url(url) {
         return Err(Refusal::EndpointInvalid.into());
     }
+
     let subscriber = author.guest_team(topic).unwrap_or_else(|| topic.to_owned());
     if !service.node().quotas.push_destinations(topic, &subscriber).may_allow(url) {
         return Err(ServiceRefusal::PermissionDenied.because(format!(
@@ -324,6 +367,7 @@ async fn seal_url(
             origin_of(url)
         )));
     }
+
     let keys = &service.node().data_keys;
     let sealed = keys.sealer().await?.encrypt(url);
     *url = format!("{:.200}/{}", origin_of(url), keys.hash(url).unwrap_or_default());
@@ -359,11 +403,11 @@ pub(in crate::service) async fn list_subscriptions(
     let is_manager = author.manages(&call.topic);
 
     let mut reply = at_leader(service, call).await?;
-    let of_others = reply
-        .subscriptions
-        .iter_mut()
-        .filter(|it| !is_manager && !author.has_made(&it.creator, &it.guest_team, &teams));
-    of_others.filter_map(|entry| entry.subscription.as_mut()).for_each(redact_url);
+    for entry in &mut reply.subscriptions {
+        if !is_manager && !author.has_made(&entry.creator, &entry.guest_team, &teams) {
+            redact_url(&mut entry.subscription);
+        }
+    }
     Ok(reply)
 }
 
@@ -378,7 +422,7 @@ pub(in crate::service) async fn get_subscription(
 
     let mut reply = at_leader(service, call).await?;
     if !is_manager && !author.has_made(&reply.creator, &reply.guest_team, &teams) {
-        reply.subscription.iter_mut().for_each(redact_url);
+        redact_url(&mut reply.subscription);
     }
     Ok(reply)
 }
@@ -389,29 +433,39 @@ pub(in crate::service) async fn list_subscriptions_in(
 ) -> ServiceResult<ListSubscriptionsReply> {
     let shard = leader.shard;
     let limit = page_limit(call.limit)?;
+
     let lookup = shard.read(|view| {
         let topic = view.machine.topic_id(&call.topic)?;
         let names = view.machine.subscription_names(topic);
         let matching = names.filter(|(_, name)| matches_search(name, &call.search));
-        let entry = |(queue, name): (QueueId, &str)| {
-            let status = view.machine.subscription_status(queue);
-            let shown = status.map(|it| wire_subscription(leader.service, it)).unwrap_or_default();
-            SubscriptionName {
-                name: name.to_owned(),
-                subscription_id: queue.0,
-                subscription: shown
-                    .subscription
-                    .map(|it| Subscription { filter_policy: None, ..it }),
-                creator: shown.creator,
-                guest_team: shown.guest_team,
-            }
-        };
-        Some(matching.map(entry).collect::<Vec<_>>())
+        let entries =
+            matching.map(|(queue, name)| list_entry(leader.service, view.machine, queue, name));
+        Some(entries.collect::<Vec<_>>())
     });
+
     let names = lookup.await?.ok_or_else(ServiceError::topic_not_found)?;
     let total = u32::try_from(names.len()).unwrap_or(u32::MAX);
-    let (subscriptions, next) = page(names, |entry| &entry.name, (&call.after, limit));
+    let (subscriptions, next) = page(names, |entry| &entry.name, &call.after, limit);
     Ok(ListSubscriptionsReply { total, subscriptions, next })
+}
+
+/// A subscription in a list. Its filter policy is left out.
+fn list_entry(
+    service: &QueueService,
+    machine: &QueueMachine,
+    queue: QueueId,
+    name: &str,
+) -> SubscriptionName {
+    let status = machine.subscription_status(queue);
+    let shown = status.map(|status| wire_subscription(service, status)).unwrap_or_default();
+
+    SubscriptionName {
+        name: name.to_owned(),
+        subscription_id: queue.0,
+        subscription: shown.subscription.map(|it| Subscription { filter_policy: None, ..it }),
+        creator: shown.creator,
+        guest_team: shown.guest_team,
+    }
 }
 
 pub(in crate::service) async fn get_subscription_in(
@@ -425,6 +479,7 @@ pub(in crate::service) async fn get_subscription_in(
     });
     let (of_topic, status) = lookup.await?.ok_or_else(ServiceError::topic_not_found)?;
     let status = status.ok_or(Refusal::SubscriptionMissing)?;
+
     let own = &status.attributes;
     let delivery_policy = match own.endpoint {
         SubscriptionEndpoint::Http { .. } => {
@@ -458,10 +513,12 @@ fn stored_secret(
     let ShardLeader { service, shard } = leader;
     let lookup = shard.with_machine(find);
     let status = lookup.map_err(|error| ServiceError::from(error).after_change())?;
-    Ok(status
-        .and_then(|status| service.node().data_keys.decrypt(&status.attributes.secret))
-        .filter(|stored| split_secret(stored).1.is_empty())
-        .unwrap_or_default())
+    let Some(status) = status else { return Ok(String::new()) };
+
+    match service.node().data_keys.decrypt(&status.attributes.secret) {
+        Some(secret) if !has_publisher_key(&secret) => Ok(secret),
+        _ => Ok(String::new()),
+    }
 }
 
 /// Waits until the subscriptions of a topic may change. Keep the result until they have.
@@ -476,26 +533,36 @@ pub(in crate::service) async fn begin_change(
     Ok(Some(service.matchers().begin_change(shard.id(), topic).await))
 }
 
-/// The getters of protobuf would turn an unknown value into the default.
+/// Checks the fields of a subscription. Refuses: `FieldUnusable`.
 fn checked_subscription(subscription: Option<Subscription>) -> ServiceResult<Subscription> {
     let wire = subscription.unwrap_or_default();
-    ensure_honoured(i32::from(wire.strategy()) == wire.strategy, "strategy has an unknown value")?;
-    ensure_honoured(i32::from(wire.format()) == wire.format, "format has an unknown value")?;
-    ensure_honoured(i32::from(wire.state()) == wire.state, "state has an unknown value")?;
-    ensure_honoured(
-        i32::from(wire.filter_scope()) == wire.filter_scope,
-        "filter_scope has an unknown value",
-    )?;
+
+    // The getters of protobuf turn an unknown value into the default, so that differs from the raw field.
+    if i32::from(wire.strategy()) != wire.strategy {
+        return Err(unknown_value("strategy"));
+    }
+    if i32::from(wire.format()) != wire.format {
+        return Err(unknown_value("format"));
+    }
+    if i32::from(wire.state()) != wire.state {
+        return Err(unknown_value("state"));
+    }
+    if i32::from(wire.filter_scope()) != wire.filter_scope {
+        return Err(unknown_value("filter_scope"));
+    }
+
     delivery_policy::of_subscription(&wire.metadata).map_err(invalid_delivery_policy)?;
-    ensure_honoured(
-        wire.secret.is_empty() || is_valid_secret(&wire.secret),
-        "secret must be whsec_ followed by 24 to 32 bytes in base64",
-    )?;
-    ensure_honoured(
-        wire.publisher_key.is_empty()
-            || (is_valid_publisher_key(&wire.publisher_key) && !wire.secret.is_empty()),
-        "publisher_key must be 16 to 44 visible ASCII characters, and needs a secret",
-    )?;
+
+    if !wire.secret.is_empty() && !is_valid_secret(&wire.secret) {
+        let reason = "secret must be whsec_ followed by 24 to 32 bytes in base64";
+        return Err(ServiceRefusal::FieldUnusable.because(reason));
+    }
+    if !wire.publisher_key.is_empty()
+        && (!is_valid_publisher_key(&wire.publisher_key) || wire.secret.is_empty())
+    {
+        let reason = "publisher_key must be 16 to 44 visible ASCII characters, and needs a secret";
+        return Err(ServiceRefusal::FieldUnusable.because(reason));
+    }
     Ok(wire)
 }
 
@@ -513,8 +580,9 @@ fn notice(
     Ok(links::notice(state, &arn, name).into())
 }
 
-fn redact_url(subscription: &mut Subscription) {
-    if let Some(Endpoint::Url(url)) = &mut subscription.endpoint {
+/// Hides all of a URL but its host, because the rest may contain a secret.
+fn redact_url(subscription: &mut Option<Subscription>) {
+    if let Some(Subscription { endpoint: Some(Endpoint::Url(url)), .. }) = subscription {
         *url = format!("{}/***", origin_of(url));
     }
 }

@@ -11,6 +11,10 @@
 
 use bytes::Bytes;
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
+use tercet_cli::cluster_dir::{ClusterFile, NodeKind};
+use tercet_cli::connection;
+use tercet_cli::error::Error;
+use tercet_cli::limits::CALL_TIMEOUT;
 use tercet_proto::credentials::{AUTHORIZATION, is_loopback_address};
 use tercet_proto::outcome::API_REFUSALS;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -18,10 +22,6 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use crate::app::{CallError, Endpoints, app_endpoints};
-use tercet_cli::cluster_dir::{ClusterFile, NodeKind};
-use tercet_cli::connection;
-use tercet_cli::error::Error;
-use tercet_cli::limits::CALL_TIMEOUT;
 
 /// Environment variable with the credential of a program.
 const CREDENTIAL_VARIABLE: &str = "TERCET_PROGRAM_KEY";
@@ -82,7 +82,10 @@ impl LedgerCalls {
     ) -> Result<Self, Error> {
         // A call can fail over to any of the nodes.
         let remote = addresses.iter().find(|address| !is_loopback_address(address));
-        if let Some(address) = remote.filter(|_| credential.is_some() && !is_encrypted) {
+        if let Some(address) = remote
+            && credential.is_some()
+            && !is_encrypted
+        {
             return Err(Error::Other(format!(
                 "sending {CREDENTIAL_VARIABLE} to {address} requires TLS; set --certs DIR"
             )));
@@ -101,14 +104,14 @@ impl LedgerCalls {
         Q: Clone,
         F: Future<Output = Result<Response<R>, Status>>,
     {
-        let (nodes, call) = (&self.nodes, &call);
-        let attempt = move |credential: Option<BearerToken>| {
-            let call_node = move |channel| {
+        let attempt = |credential: Option<BearerToken>| {
+            let call = &call;
+            Box::pin(self.nodes.call(CALL_TIMEOUT, move |channel| {
                 let request = with_credential(request.clone(), credential.as_ref());
                 call(LedgerClient::new(channel), request)
-            };
-            Box::pin(nodes.call(CALL_TIMEOUT, call_node))
+            }))
         };
+
         let result = with_credential_if_required(self.credential.clone(), attempt).await;
         result.map_err(|error| to_ledger_error(name, error, self.credential.is_some()))
     }
@@ -156,11 +159,11 @@ fn credential_error(was_sent: bool) -> Error {
 }
 
 fn bearer_token(credential: &str) -> Result<BearerToken, Error> {
-    let invalid = |_| {
+    let Ok(mut token) = BearerToken::try_from(format!("Bearer {credential}")) else {
         let what = "has characters that cannot be sent in a header";
-        Error::Other(format!("the credential in {CREDENTIAL_VARIABLE} {what}"))
+        return Err(Error::Other(format!("the credential in {CREDENTIAL_VARIABLE} {what}")));
     };
-    let mut token = BearerToken::try_from(format!("Bearer {credential}")).map_err(invalid)?;
+
     // Keeps it out of logs.
     token.set_sensitive(true);
     Ok(token)
@@ -174,10 +177,16 @@ fn with_credential<Q>(request: Q, credential: Option<&BearerToken>) -> Request<Q
     request
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("an account number has 32 hexadecimal digits")]
+pub(crate) struct InvalidAccountNumber;
+
 /// Parses an account number, 32 hexadecimal digits.
-pub(crate) fn account_number(text: &str) -> Result<u128, String> {
-    let number = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
-    number.ok_or_else(|| "an account number has 32 hexadecimal digits".to_owned())
+pub(crate) fn account_number(text: &str) -> Result<u128, InvalidAccountNumber> {
+    match u128::from_str_radix(text, 16) {
+        Ok(number) if text.len() == 32 => Ok(number),
+        _ => Err(InvalidAccountNumber),
+    }
 }
 
 /// Encodes a 128-bit number for the ledger.

@@ -13,16 +13,17 @@ use redpacket_proto::ledger::v1::{
     ListSuspenseItemsRequest, RetrySuspenseItemRequest, SuspenseItem,
 };
 use tercet_admin::hex::to_hex;
-use tercet_proto::admin::v1::ShardKind;
-
-pub(crate) use self::client::{LedgerCalls, LedgerError, account_number, id_bytes};
-use crate::audit::{self, AuditArgs};
 use tercet_cli::admin;
 use tercet_cli::cluster_dir::{ClusterFile, NodeKind};
 use tercet_cli::error::Error;
 use tercet_cli::output::Record;
 use tercet_cli::target::CommonOptions;
+use tercet_proto::admin::v1::ShardKind;
 
+pub(crate) use self::client::{
+    InvalidAccountNumber, LedgerCalls, LedgerError, account_number, id_bytes,
+};
+use crate::audit::{self, AuditArgs};
 use crate::money::WithMoney as _;
 
 const PAGE_SIZE: u32 = 1000;
@@ -80,12 +81,14 @@ async fn retry(options: &CommonOptions, request: &RetrySuspenseItemRequest) -> R
     let reply = ledger.call("suspense retry", request, |mut client, request| async move {
         client.retry_suspense_item(request).await
     });
+
     let (text, is_booked) = match reply.await {
         Ok(reply) if reply.in_transit => ("sent to the shard of the account".to_owned(), true),
         Ok(reply) => (format!("booked by posting {}", reply.journal), true),
         Err(LedgerError::Refused(reason)) => (format!("refused: {reason}"), false),
         Err(LedgerError::Failed(error)) => return Err(error),
     };
+
     let record = Record::default().with("booked", is_booked).with("result", text.as_str());
     options.output.result(&text, &record);
     Ok(is_booked)
@@ -98,6 +101,7 @@ fn retry_request(shard: u32, number: u64, account: Option<u128>) -> RetrySuspens
         account.map_or(0, |account| (account >> 64) ^ (account & u128::from(u64::MAX)));
     let credit_bits = (u128::from(shard) << 64) | u128::from(number);
     let id = RETRY_ID_PREFIX ^ credit_bits ^ (account_bits << 16);
+
     RetrySuspenseItemRequest {
         id: id_bytes(id),
         shard,
@@ -109,6 +113,7 @@ fn retry_request(shard: u32, number: u64, account: Option<u128>) -> RetrySuspens
 async fn list_suspense(cluster: &ClusterFile) -> Result<Vec<Record>, Error> {
     let ledger = LedgerCalls::new(cluster)?;
     let mut records = Vec::new();
+
     for shard in ledger_shards(cluster).await? {
         let mut after = 0;
         loop {
@@ -117,6 +122,7 @@ async fn list_suspense(cluster: &ClusterFile) -> Result<Vec<Record>, Error> {
                 client.list_suspense_items(request).await
             });
             let page = page.await?.items;
+
             let Some(last) = page.last() else { break };
             after = last.number;
             records.extend(page.iter().map(|credit| credit_record(shard, credit)));
@@ -132,6 +138,7 @@ async fn ledger_shards(cluster: &ClusterFile) -> Result<BTreeSet<u32>, Error> {
         views.iter().filter_map(|view| view.reply.as_ref().ok()).flat_map(|status| &status.shards);
     let ledgers = replicas.filter(|replica| replica.kind() == ShardKind::Ledger);
     let shards: BTreeSet<u32> = ledgers.map(|replica| replica.shard).collect();
+
     if shards.is_empty() {
         return Err(Error::Other("no app node with accounts responds".to_owned()));
     }

@@ -1,4 +1,5 @@
-//! The calls of the API, one method each.
+//! The calls of the API, one method each. All fail with a [`PhoneError`], which says whether the call may have
+//! been applied.
 
 use bytes::Bytes;
 use http::Method;
@@ -203,9 +204,8 @@ impl PhoneClient {
 
     /// A packet with its claims, for a user who has just opened it.
     pub async fn packet(&self, session: &Session, packet: Id) -> Result<PacketDetails, PhoneError> {
-        self.get(session, "/api/packet", &format!("&packet={}&opened=true", hex(packet)))
-            .await?
-            .parse()
+        let query = format!("&packet={}&opened=true", hex(packet));
+        self.get(session, "/api/packet", &query).await?.parse()
     }
 
     /// As [`Self::packet`], for a user who has not just opened it. The reply may be a second old, and
@@ -215,9 +215,8 @@ impl PhoneClient {
         session: &Session,
         packet: Id,
     ) -> Result<PacketDetails, PhoneError> {
-        self.get(session, "/api/packet", &format!("&packet={}&opened=false", hex(packet)))
-            .await?
-            .parse()
+        let query = format!("&packet={}&opened=false", hex(packet));
+        self.get(session, "/api/packet", &query).await?.parse()
     }
 
     /// The packets that the user has sent.

@@ -57,11 +57,12 @@ pub(super) enum ApiResponse {
 
 impl PhoneClient {
     /// A client of the nodes with these HTTP addresses (host:port). It connects on first use, with
-    /// TLS if `connector` has certificates.
+    /// TLS if `connector` has certificates. Fails if there is no address.
     pub fn new(addresses: Vec<String>, connector: &Connector) -> Result<Self, NoEndpoints> {
         if addresses.is_empty() {
             return Err(NoEndpoints);
         }
+
         let nodes =
             addresses.into_iter().map(|address| ConnectionPool::new(address, connector.clone()));
         Ok(Self {
@@ -128,6 +129,7 @@ impl PhoneClient {
         let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_CAP);
         let mut attempt_timeout = FIRST_ATTEMPT_TIMEOUT;
         let mut may_have_happened = false;
+
         loop {
             let index = self.current.load(Ordering::Relaxed);
             let attempt_deadline = deadline.min(Instant::now() + attempt_timeout);
@@ -135,6 +137,7 @@ impl PhoneClient {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
+
             if error == PhoneError::TimedOut {
                 attempt_timeout = MAX_CALL_TIMEOUT.min(2 * attempt_timeout);
             }
@@ -146,8 +149,9 @@ impl PhoneClient {
             if error.refusal().is_some() || pause >= time_left {
                 return Err(if may_have_happened { error.after_unknown_attempt() } else { error });
             }
+
             may_have_happened |= error.may_have_happened();
-            // A node that names a time keeps the caller's place in line.
+            // A node that asks for a retry after a time keeps the caller's place in its queue, so the call stays there.
             if !matches!(error, PhoneError::NotApplied { retry_after: Some(_), .. }) {
                 self.leave_node(index);
             }
@@ -155,8 +159,8 @@ impl PhoneClient {
         }
     }
 
-    /// If several calls fail on the same node, only the first advances the index. Otherwise the
-    /// index could wrap around to the failed node again.
+    /// Fails over to the next node. If several calls fail on the same node, only the first advances the index.
+    /// Otherwise the index could wrap around to the failed node again.
     fn leave_node(&self, index: usize) {
         let next = index.wrapping_add(1);
         let _ = self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
@@ -173,6 +177,7 @@ impl PhoneClient {
         let mut connection = timeout_at(deadline, node.take())
             .await
             .map_err(|_| PhoneError::not_sent("no connection in time"))??;
+
         let response = timeout_at(deadline, connection.send(encoded))
             .await
             .map_err(|_| PhoneError::TimedOut)??;
@@ -180,12 +185,14 @@ impl PhoneClient {
         if request.is_stream && status == StatusCode::OK {
             return Ok(ApiResponse::Stream(response.into_body()));
         }
+
         let body = timeout_at(deadline, response.into_body().collect())
             .await
             .map_err(|_| PhoneError::TimedOut)?
             .map_err(PhoneError::unknown)?
             .to_bytes();
         node.put_back(connection);
+
         if status == StatusCode::OK {
             Ok(ApiResponse::Complete(body))
         } else {

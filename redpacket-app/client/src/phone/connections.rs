@@ -26,6 +26,7 @@ impl Connection {
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, PhoneError> {
         self.sender.try_send_request(request).await.map_err(|mut error| {
+            // The request comes back only if none of it was written.
             match error.take_message() {
                 Some(_) => PhoneError::not_sent(error.into_error()),
                 None => PhoneError::unknown(error.into_error()),
@@ -59,6 +60,7 @@ impl ConnectionPool {
                 return Ok(connection);
             }
         }
+
         // Boxed, because a TLS handshake is large and would be a part of every call's future.
         Box::pin(self.connect()).await
     }
@@ -84,6 +86,7 @@ impl ConnectionPool {
             })?;
         let (sender, driver) =
             handshake(TokioIo::new(stream)).await.map_err(PhoneError::not_sent)?;
+
         // The task ends when the sender and the last response are dropped.
         tokio::spawn(driver);
         Ok(Connection { sender, last_used: Instant::now() })

@@ -83,6 +83,7 @@ impl PhoneError {
                 reason: format!("{status}: {}", String::from_utf8_lossy(body)),
             };
         };
+
         match (error.outcome.as_str(), error.refusal) {
             ("refused", Some(number)) => Self::Refused {
                 number,

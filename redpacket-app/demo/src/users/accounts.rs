@@ -33,10 +33,11 @@ impl SimulatedUsers {
             .map(|(user, packet)| self.repeat_open(user, packet))
             .buffer_unordered(CONCURRENT_USER_CALLS);
         let results: Vec<_> = repeats.collect().await;
-        results.into_iter().filter_map(Result::err).collect()
+        results.into_iter().flatten().collect()
     }
 
-    async fn repeat_open(&self, user: Id, packet: Id) -> Result<(), String> {
+    /// Returns a line for the report if the outcome stays unknown.
+    async fn repeat_open(&self, user: Id, packet: Id) -> Option<String> {
         let phone = &self.phones[&user];
         match phone.client.open(&phone.session, packet, "").await {
             Ok(claim) => self.model.lock().add_share(user, packet, &claim),
@@ -44,14 +45,15 @@ impl SimulatedUsers {
             Err(PhoneError::Refused { .. }) => {}
             Err(error) => {
                 let account = hex(&user);
-                return Err(format!(
+                return Some(format!(
                     "account {account}: cannot open packet {}: {error}",
                     hex(&packet)
                 ));
             }
         }
+
         self.unanswered.lock().remove(&(user, packet));
-        Ok(())
+        None
     }
 
     /// Makes [`Self::check`] expect the refund of each packet with a short lifetime. All opens must
@@ -66,6 +68,8 @@ impl SimulatedUsers {
         let other = self.repeat_unanswered_opens().await;
         let mut differences = StatementDifferences { other, ..StatementDifferences::default() };
         let model = self.model.lock().clone();
+
+        // Credits may still be on their way, so users with missing postings are checked again.
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         let mut unchecked_users: Vec<Id> = model.users().collect();
         while !unchecked_users.is_empty() {
@@ -74,6 +78,7 @@ impl SimulatedUsers {
                 .map(|user| check_user(&self.phones[&user], &model))
                 .buffered(CONCURRENT_USER_CALLS);
             let checked: Vec<_> = checks.collect().await;
+
             for (user, user_differences) in users.into_iter().zip(checked) {
                 if user_differences.missing.is_empty() || Instant::now() >= deadline {
                     differences.add(user_differences);
@@ -85,6 +90,7 @@ impl SimulatedUsers {
                 sleep(CHECK_PAUSE).await;
             }
         }
+
         let audit = fetch_audit(cluster).await?;
         Ok(PaymentResults { totals: model.totals(), differences, audit })
     }
@@ -101,6 +107,7 @@ async fn check_user(phone: &Phone, model: &ReferenceModel) -> StatementDifferenc
             return StatementDifferences { missing, ..StatementDifferences::default() };
         }
     };
+
     let queued_shares: Vec<_> = model.queued_shares(user).collect();
     for (packet, fen) in queued_shares {
         match phone.client.open(&phone.session, packet, "").await {

@@ -1,6 +1,6 @@
 //! New Year's Eve: people who watch a chat, tap each packet that they see, and now and then send one.
 //!
-//! Somebody who waits in line to send goes on tapping, as the page allows.
+//! A person whose packet waits in the server's line goes on tapping, as the real page allows.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -28,9 +28,9 @@ const SHARES: RangeInclusive<u32> = 2..=8;
 pub struct CrowdFigures {
     /// Shares that a phone has shown as arrived in its wallet.
     pub shares: u64,
-    /// Of those who send a packet.
+    /// The calls that send a packet.
     pub senders: LineFigures,
-    /// Of those who tap one. A latency is that of the grab plus that of the open.
+    /// The calls that tap one. A latency is that of the grab plus that of the open.
     pub tappers: LineFigures,
     /// The longest time from opening the page to seeing the chat.
     pub longest_start: Duration,
@@ -38,9 +38,9 @@ pub struct CrowdFigures {
     pub events: u64,
     /// All requests.
     pub requests: u64,
-    /// Those that were answered with a time to come back.
+    /// Requests that were throttled, and answered with a time for the retry.
     pub told_to_wait: u64,
-    /// Those that got no answer or an error, or whose page has given up waiting in line.
+    /// Requests that got no answer or an error, or whose page has given up waiting in line.
     pub failures: u64,
     /// The last of these errors.
     pub last_error: Option<String>,
@@ -108,10 +108,9 @@ impl Venue {
         packet: NewPacket,
     ) -> Result<Id, PhoneError> {
         let users = Arc::clone(&self.users);
-        self.complete(
-            async move { users.send(&client, &users.phones[&user].session, &packet).await },
-        )
-        .await
+        let request =
+            async move { users.send(&client, &users.phones[&user].session, &packet).await };
+        self.complete(request).await
     }
 
     pub(super) async fn open(
@@ -121,10 +120,9 @@ impl Venue {
         packet: Id,
     ) -> Result<(), PhoneError> {
         let users = Arc::clone(&self.users);
-        self.complete(
-            async move { users.open(&client, &users.phones[&user].session, packet).await },
-        )
-        .await
+        let request =
+            async move { users.open(&client, &users.phones[&user].session, packet).await };
+        self.complete(request).await
     }
 
     /// Runs a request to its end even if its person leaves, so that the reference model has its outcome.
@@ -196,7 +194,7 @@ impl Crowd {
         std::mem::take(&mut self.venue.figures.lock())
     }
 
-    /// Sends everybody home, and waits for their last requests.
+    /// Closes all pages, and waits for their last requests.
     pub async fn disperse(&self) {
         let people = std::mem::take(&mut *self.people.lock());
         for mut person in people {
@@ -206,6 +204,7 @@ impl Crowd {
     }
 }
 
+/// What one person does, until the task is aborted.
 async fn celebrate(page: Arc<SimulatedPage>, send_every: Option<Duration>) {
     sleep(ARRIVAL_TIME.mul_f64(rand::random())).await;
     tokio::join!(page.keep_stream(), keep_tapping(&page), keep_sending(&page, send_every));

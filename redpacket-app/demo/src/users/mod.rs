@@ -127,7 +127,7 @@ pub struct SimulatedUsers {
 }
 
 impl SimulatedUsers {
-    /// The source of the random choices. Release it before an action is chosen.
+    /// The source of the random choices. Unlock it before an action is chosen, which locks it again.
     fn rng(&self) -> MutexGuard<'_, StdRng> {
         self.rng.lock()
     }
@@ -141,6 +141,7 @@ impl SimulatedUsers {
         let rng = &mut *self.rng();
         let chat = self.random_chat(rng);
         let shares: u32 = rng.random_range(2..=8);
+
         // Equal shares must be whole fen.
         let mut packet = chat.new_packet(i64::from(shares) * rng.random_range(10..=400), shares);
         if rng.random() {
@@ -149,8 +150,9 @@ impl SimulatedUsers {
         if rng.random_ratio(1, SHORT_LIFETIME_ONE_IN) {
             packet.lifetime_ms = SHORT_LIFETIME_MS;
         }
+
         // There is one opener more than there are shares, so the last one finds the packet empty.
-        let openers = usize::try_from(shares).unwrap_or(usize::MAX).saturating_add(1);
+        let openers = shares as usize + 1;
         let openers = chat.members.choose_multiple(rng, openers).copied().collect();
         let sender = random_member(chat, rng);
         UserAction::Send { sender, packet, chat: Arc::clone(chat), openers }
@@ -173,6 +175,7 @@ impl SimulatedUsers {
         if recent.is_empty() || rng.random_ratio(1, 10) {
             return UserAction::List { user: random_member(self.random_chat(rng), rng) };
         }
+
         let (chat, packet) = &recent[rng.random_range(0..recent.len())];
         let user = random_member(chat, rng);
         // Most users only check whether a share is left.
@@ -204,6 +207,7 @@ impl SimulatedUsers {
         }
     }
 
+    /// Sends a packet, and records in the model that its payment has or may have happened.
     async fn send(
         &self,
         client: &PhoneClient,
@@ -211,6 +215,7 @@ impl SimulatedUsers {
         packet: &NewPacket,
     ) -> Result<Id, PhoneError> {
         let sent = client.send(session, packet, self.pay_password).await.map(|sent| sent.packet);
+
         let mut model = self.model.lock();
         match &sent {
             Ok(id) => {
@@ -225,6 +230,7 @@ impl SimulatedUsers {
         sent
     }
 
+    /// Opens a packet, and records the share in the model, or the open as unanswered.
     async fn open(
         &self,
         client: &PhoneClient,

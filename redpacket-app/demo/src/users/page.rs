@@ -1,5 +1,5 @@
-//! A simulated phone. It makes the requests of the page in `web/js`, and waits and repeats by its rules.
-//! `tests/tests/end_to_end/phone.rs` compares the two.
+//! A simulated phone. It makes the requests of the page in `web/js`, with the same timeouts and retries.
+//! `tests/end_to_end/phone.rs` compares the two.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 const TIME_TO_PRESS_OPEN: Duration = Duration::from_millis(400);
 /// A person taps only the packets that fit on the screen.
 const PACKETS_ON_SCREEN: usize = 4;
-/// A phone remembers so many packets, to tell new ones from changes.
+/// A phone remembers this many packets, to tell a new packet from an update.
 const REMEMBERED_PACKETS: usize = 64;
 
 /// The page of one user, who looks at one chat.
@@ -42,7 +42,8 @@ pub struct SimulatedPage {
     venue: Arc<Venue>,
     user: Id,
     chat: Arc<SimulatedChat>,
-    /// Calls that have failed since the stream was opened. A load balancer turns to another node after each.
+    /// Calls that have failed since the stream was opened. After each, the next node is used, as a load
+    /// balancer would do.
     failovers: AtomicUsize,
     screen: Mutex<Screen>,
     has_packets: Notify,
@@ -125,6 +126,7 @@ impl SimulatedPage {
             let mut screen = self.screen.lock();
             let mut figures = self.venue.figures.lock();
             figures.events += 1;
+
             match event {
                 Event::State(state) if screen.has_state => {
                     figures.shares += screen.show_state(&state);
@@ -155,14 +157,16 @@ impl SimulatedPage {
     pub async fn tap(&self) -> bool {
         let Some(packet) = self.screen.lock().untapped.pop_front() else { return false };
 
-        // The grab is sent once, and can only take the button away.
+        // The grab is not retried. Its only effect is to hide the button *Open*.
         let has_button = AtomicBool::new(true);
         let grab = async {
             let began = Instant::now();
             let grabbed = self.client().grab(self.session(), packet).await;
             self.count(&grabbed);
-            let is_over =
-                grabbed.map_or_else(|error| error.refusal().is_some(), |it| it.claim.is_some());
+            let is_over = match grabbed {
+                Ok(grab) => grab.claim.is_some(),
+                Err(error) => error.refusal().is_some(),
+            };
             has_button.store(!is_over, Ordering::Relaxed);
             began.elapsed()
         };
@@ -178,7 +182,7 @@ impl SimulatedPage {
         let (grab_latency, Some(opened)) = tokio::join!(grab, open) else { return false };
         self.venue.figures.lock().tappers.latencies.push(grab_latency + opened.latency);
 
-        // The page shows the share without the details too.
+        // The page shows the share even if its details do not load.
         let _ = self
             .call(TAPPERS, READ_TIMEOUT, |client| async move {
                 client.packet(self.session(), packet).await
@@ -289,8 +293,9 @@ impl Screen {
     /// Returns 1 if the share has newly arrived, and otherwise 0.
     fn show_share(&mut self, share: &Received) -> u64 {
         self.untapped.retain(|id| *id != share.packet);
-        (share.claim.credit == CreditState::Arrived && remember(&mut self.arrived, share.packet))
-            .into()
+        let is_new =
+            share.claim.credit == CreditState::Arrived && remember(&mut self.arrived, share.packet);
+        u64::from(is_new)
     }
 }
 

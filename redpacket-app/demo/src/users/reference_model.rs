@@ -33,8 +33,14 @@ struct ExpectedPosting {
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReferenceModel {
     postings: BTreeMap<Id, BTreeMap<PostingKey, ExpectedPosting>>,
-    /// The sender and the total in fen of each packet with a short lifetime.
-    expiring: BTreeMap<Id, (Id, i64)>,
+    /// The packets with a short lifetime.
+    expiring: BTreeMap<Id, ExpiringPacket>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ExpiringPacket {
+    sender: Id,
+    total_fen: i64,
 }
 
 /// Totals over all users.
@@ -118,7 +124,7 @@ impl ReferenceModel {
     /// Records the id of a packet that was sent, if it has a short lifetime.
     pub(super) fn add_expiry(&mut self, sender: Id, offer: &NewPacket, packet: Id) {
         if offer.lifetime_ms > 0 {
-            self.expiring.insert(packet, (sender, offer.total_fen));
+            self.expiring.insert(packet, ExpiringPacket { sender, total_fen: offer.total_fen });
         }
     }
 
@@ -130,19 +136,22 @@ impl ReferenceModel {
     /// Expects that each packet with a short lifetime has refunded what was not opened. Returns the
     /// number of refunds.
     pub(super) fn expect_refunds(&mut self) -> usize {
-        let mut remainders = self.expiring.clone();
+        let mut opened_fen = BTreeMap::<Id, i64>::new();
         for ((kind, packet), posting) in self.postings.values().flatten() {
             if *kind == StatementLineKind::ShareReceived {
-                remainders.entry(*packet).and_modify(|(_, fen)| *fen -= posting.fen);
+                *opened_fen.entry(*packet).or_default() += posting.fen;
             }
         }
-        for (packet, (sender, fen)) in &remainders {
+
+        let mut refunds = 0;
+        for (packet, ExpiringPacket { sender, total_fen }) in self.expiring.clone() {
+            let fen = total_fen - opened_fen.get(&packet).copied().unwrap_or(0);
             // A packet that is empty must refund nothing, so any such posting has a wrong amount.
-            let posting =
-                ExpectedPosting { is_certain: *fen != 0, ..ExpectedPosting::certain(*fen) };
-            self.insert(*sender, (StatementLineKind::PacketRefunded, *packet), posting);
+            let posting = ExpectedPosting { is_certain: fen != 0, ..ExpectedPosting::certain(fen) };
+            self.insert(sender, (StatementLineKind::PacketRefunded, packet), posting);
+            refunds += usize::from(fen != 0);
         }
-        remainders.values().filter(|(_, fen)| *fen != 0).count()
+        refunds
     }
 
     /// Records that a user opened a share.
@@ -178,6 +187,7 @@ impl ReferenceModel {
         for user in self.postings.keys() {
             totals.waiting_users += usize::from(self.queued_shares(*user).next().is_some());
         }
+
         for ((kind, _), posting) in self.postings.values().flatten() {
             match kind {
                 StatementLineKind::PacketSent => totals.packets += usize::from(posting.is_certain),
@@ -196,7 +206,9 @@ impl ReferenceModel {
     pub(super) fn compare(&self, user: Id, statement: &[StatementLine]) -> StatementDifferences {
         let mut differences = StatementDifferences::default();
         let expected = self.postings.get(&user).cloned().unwrap_or_default();
-        let (mut unmatched, mut refunds) = (expected.clone(), BTreeMap::new());
+        let mut unmatched = expected.clone();
+        let mut refunds = BTreeMap::new();
+
         for line in statement {
             let id = match line.kind {
                 StatementLineKind::Funded => Id::default(),
@@ -205,6 +217,7 @@ impl ReferenceModel {
             };
             let description = describe(user, (line.kind, id), line.amount_fen);
             let is_expected = expected.contains_key(&(line.kind, id));
+
             if line.kind == StatementLineKind::PacketRefunded && !is_expected {
                 // The audit checks the refunds that the model does not expect.
                 if refunds.insert(id, line.amount_fen).is_some() {
@@ -212,6 +225,7 @@ impl ReferenceModel {
                 }
                 continue;
             }
+
             match unmatched.remove(&(line.kind, id)) {
                 Some(posting) if posting.fen != line.amount_fen => {
                     differences.other.push(format!("{description}: expected {} fen", posting.fen));
@@ -227,8 +241,10 @@ impl ReferenceModel {
                 None => differences.other.push(format!("{description}: not expected")),
             }
         }
+
         let certain = unmatched.iter().filter(|(_, posting)| posting.is_certain);
         differences.missing.extend(certain.map(|(key, posting)| describe(user, *key, posting.fen)));
+
         let balance_fen = statement.first().map_or(0, |line| line.balance_fen);
         let sum_fen: i64 = statement.iter().map(|line| line.amount_fen).sum();
         if balance_fen != sum_fen {
@@ -355,7 +371,7 @@ mod tests {
         ];
         for (total_fen, refunds, expected) in table {
             let mut model = model();
-            model.expiring.insert(PACKET, (ANN, total_fen));
+            model.expiring.insert(PACKET, ExpiringPacket { sender: ANN, total_fen });
             assert_eq!(model.expect_refunds(), usize::from(total_fen > 60));
             let found =
                 model.compare(ANN, &statement(&[&[FUNDED, SENT, RECEIVED], refunds].concat()));

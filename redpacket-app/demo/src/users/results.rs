@@ -62,8 +62,9 @@ impl PaymentResults {
                 "All payments arrived{slowest}. None is missing, and none was booked twice."
             );
         }
-        let (missing, duplicate) =
-            (self.differences.missing.len(), self.differences.duplicate.len());
+
+        let missing = self.differences.missing.len();
+        let duplicate = self.differences.duplicate.len();
         let shown = errors.iter().take(ERRORS_SHOWN).map(|error| format!("\n  {error}"));
         format!(
             "ERROR: {missing} payments are missing, {duplicate} were booked twice, {} errors in all:{}",

@@ -30,26 +30,35 @@ impl SimulatedUsers {
         cluster: &ClusterFile,
         settings: UserSettings,
     ) -> Result<Arc<Self>, Error> {
-        let UserSettings { chats, users_per_chat, has_pay_passwords, is_routed, seed, .. } =
-            settings;
+        let UserSettings {
+            chats,
+            users_per_chat,
+            has_account_passwords,
+            has_pay_passwords,
+            is_routed,
+            seed,
+        } = settings;
         let client = phone_client(cluster)?;
         let pay_password = if has_pay_passwords { PAY_PASSWORD } else { "" };
         let sets = client.settings().await.map_err(Error::call("read the settings"))?.sets;
+
+        let concurrency =
+            if has_account_passwords { CONCURRENT_SIGN_UPS } else { CONCURRENT_USER_CALLS };
         let phones = stream::iter(0..chats * users_per_chat)
             .map(|number| {
-                let set =
-                    (!settings.has_account_passwords).then(|| rand::random_range(0..sets.max(1)));
+                let set = if has_account_passwords {
+                    None
+                } else {
+                    Some(rand::random_range(0..sets.max(1)))
+                };
                 sign_up(&client, number, set, pay_password)
             })
-            .buffer_unordered(if settings.has_account_passwords {
-                CONCURRENT_SIGN_UPS
-            } else {
-                CONCURRENT_USER_CALLS
-            });
+            .buffer_unordered(concurrency);
         let mut phones: Vec<Phone> = phones.try_collect().await.map_err(Error::call("sign up"))?;
         if is_routed {
             route_by_set(cluster, &mut phones).await?;
         }
+
         let ids: Vec<Id> = phones.iter().map(|phone| phone.session.user).collect();
         let mut users = Self {
             phones: ids.iter().copied().zip(phones).collect::<HashMap<_, _>>(),
@@ -64,6 +73,7 @@ impl SimulatedUsers {
         for user in &ids {
             users.model.get_mut().add_user(*user, BALANCE_FEN);
         }
+
         let groups = spread_over_sets(ids, chats, users.rng.get_mut());
         let created = stream::iter(groups.into_iter().enumerate())
             .map(|(number, members)| users.create_chat(format!("Chat {}", number + 1), members))
@@ -85,6 +95,7 @@ impl SimulatedUsers {
         let invitation = created.map_err(Error::call("create a chat"))?.invitation;
         let invitation =
             invitation.ok_or_else(|| Error::Other("a new chat has no invitation".to_owned()))?;
+
         for member in &members[1..] {
             let phone = &self.phones[member];
             let joined = phone.client.join_chat(&phone.session, id, invitation).await;
@@ -94,7 +105,8 @@ impl SimulatedUsers {
     }
 }
 
-/// Signs up the user with this number, or registers the user in `set`. Its node is chosen at random.
+/// Signs up the user with this number. With a `set`, registers the user there without a password instead.
+/// The phone's node is chosen at random.
 async fn sign_up(
     client: &PhoneClient,
     number: usize,
@@ -110,6 +122,7 @@ async fn sign_up(
         recovery_code: &hex(&rand::random()),
         fund_fen: BALANCE_FEN,
     };
+
     let session = match set {
         None => client.sign_up(&account).await?,
         Some(set) => {
@@ -147,6 +160,7 @@ fn spread_over_sets(mut users: Vec<Id>, chats: usize, rng: &mut StdRng) -> Vec<V
         *rank += 1;
         (*rank, set_of(*user))
     });
+
     users[chats..].shuffle(rng);
     (0..chats).map(|chat| users.iter().skip(chat).step_by(chats).copied().collect()).collect()
 }

@@ -6,15 +6,20 @@
 
 use tercet_machine::mix_bits;
 
+use crate::discrepancy::ChecksumKind;
+
 /// `value` times an odd hash of `id`, modulo 2^128.
 pub(super) fn weighted(id: u128, value: i128) -> u128 {
-    let halves = id.to_be_bytes();
-    let hash = |seed: u64| {
-        let halves = halves.as_chunks::<8>().0.iter();
-        u128::from(halves.fold(seed, |hash, half| mix_bits(hash ^ u64::from_be_bytes(*half))))
-    };
-    let weight = hash(0x2545_f491_4f6c_dd1d) << 64 | hash(0x9e6c_63d0_876a_9a47) | 1;
+    let high = u128::from(hash(id, 0x2545_f491_4f6c_dd1d));
+    let low = u128::from(hash(id, 0x9e6c_63d0_876a_9a47));
+    let weight = high << 64 | low | 1;
     weight.wrapping_mul(value.cast_unsigned())
+}
+
+fn hash(id: u128, seed: u64) -> u64 {
+    let bytes = id.to_be_bytes();
+    let (halves, _) = bytes.as_chunks::<8>();
+    halves.iter().fold(seed, |hash, half| mix_bits(hash ^ u64::from_be_bytes(*half)))
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -49,19 +54,19 @@ pub(super) struct Checksums {
 }
 
 impl Checksums {
-    /// The names of the checksums that are not zero.
-    pub(super) fn differences(self) -> impl Iterator<Item = &'static str> {
-        let named = [
-            ("held amounts", self.held),
-            ("incoming amounts", self.incoming),
-            ("numbers of holds", self.holds),
-            ("numbers of pending credits", self.pending_credits),
-            ("numbers of packets", self.packets),
-            ("statement lengths", self.statement_lines),
-            ("statements", self.statement_rows),
-            ("payments of orders", self.order_payments),
-            ("refunds of orders", self.order_refunds),
+    /// The checksums that are not zero.
+    pub(super) fn differences(self) -> impl Iterator<Item = ChecksumKind> {
+        let checksums = [
+            (ChecksumKind::HeldAmounts, self.held),
+            (ChecksumKind::IncomingAmounts, self.incoming),
+            (ChecksumKind::Holds, self.holds),
+            (ChecksumKind::PendingCredits, self.pending_credits),
+            (ChecksumKind::Packets, self.packets),
+            (ChecksumKind::StatementLengths, self.statement_lines),
+            (ChecksumKind::Statements, self.statement_rows),
+            (ChecksumKind::OrderPayments, self.order_payments),
+            (ChecksumKind::OrderRefunds, self.order_refunds),
         ];
-        named.into_iter().filter(|(_, checksum)| checksum.sum != 0).map(|(name, _)| name)
+        checksums.into_iter().filter(|(_, checksum)| checksum.sum != 0).map(|(kind, _)| kind)
     }
 }

@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tercet_machine::{Layout, LoadError, RowSource, TimestampMs, prefix_end};
+use tercet_machine::{Count as _, Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
-use super::{Auditor, checksum, increment, tail_of};
+use super::{Auditor, checksum, tail_of};
 use crate::account::{Account, AccountBody, AccountKey};
-use crate::discrepancy::Discrepancy;
+use crate::discrepancy::{ChecksumKind, CountKind, Discrepancy};
 use crate::escrow::PaidPacketRow;
 use crate::hold::{ActiveHold, HoldAccounts};
 use crate::ids::{AccountId, JournalNumber, OrderId, PacketId, PendingCreditKey, TransferId};
@@ -33,10 +33,11 @@ fn scan_all<K: Layout, V: Layout>(
     tag: u8,
     visit: &mut dyn FnMut(K, V) -> Result<(), LoadError>,
 ) -> Result<u64, LoadError> {
-    let mut count = 0;
+    let mut count = 0_u64;
     rows::scan(source, &[tag], &prefix_end(&[tag]), &mut |key: K, value: V| {
-        increment(&mut count);
-        visit(key, value).map(|()| true)
+        count.increase(1);
+        visit(key, value)?;
+        Ok(true)
     })?;
     Ok(count)
 }
@@ -50,26 +51,30 @@ fn length<T>(items: &[T]) -> u64 {
 }
 
 impl Auditor<'_> {
+    /// Compares the rows with what the journal has added up to. The journal must be checked first.
     pub(super) fn check_totals(&mut self) -> Result<(), LoadError> {
         let state = State::load(self.view.rows)?;
+
         // Only a full audit counts the accounts and orders, and takes the sums from the accounts.
         let sums = if self.is_full { BTreeMap::new() } else { self.checkpoint.sums.clone() };
         let mut totals = Totals { counts: state.counts, sums, ..Totals::default() };
+
         self.check_holds(&mut totals)?;
         self.check_other_open_rows(&mut totals)?;
         if self.is_full {
             self.check_all_accounts(&mut totals)?;
             self.check_all_other_rows(&mut totals)?;
             for what in self.checksums.differences() {
-                self.check(false, Discrepancy::ChecksumDiffers { what });
+                self.report(Discrepancy::ChecksumDiffers { what });
             }
         }
+
         self.check_internal_accounts()?;
         self.check_state(&state, &totals);
         Ok(())
     }
 
-    fn compare(&mut self, what: &'static str, stored: u64, counted: u64) {
+    fn compare(&mut self, what: CountKind, stored: u64, counted: u64) {
         self.check(stored == counted, Discrepancy::CountDiffers { what, stored, counted });
     }
 
@@ -79,6 +84,7 @@ impl Auditor<'_> {
         totals.counts.holds = scan_all(source, rows::HOLD, &mut |hold, row: ActiveHold| {
             let deadline = source.get(rows::deadline(row.deadline, hold).as_slice())?;
             self.check(deadline.is_some(), Discrepancy::HoldWithoutDeadline { hold });
+
             add(&mut totals.sums.entry(row.money.currency).or_default().held, row.money.amount);
             self.checksums.held.add(row.debit.0, row.money.amount.0);
             self.checksums.holds.add(row.debit.0, 1);
@@ -88,14 +94,21 @@ impl Auditor<'_> {
             }
             Ok(())
         })?;
-        let ignore = &mut |_: (TimestampMs, TransferId), _: HoldAccounts| Ok(());
-        self.compare("deadlines", totals.counts.holds, scan_all(source, rows::DEADLINE, ignore)?);
+
+        let deadlines = scan_all(
+            source,
+            rows::DEADLINE,
+            &mut |_: (TimestampMs, TransferId), _: HoldAccounts| Ok(()),
+        )?;
+        self.compare(CountKind::Deadlines, totals.counts.holds, deadlines);
         Ok(())
     }
 
     /// Adds up the pending credits and the suspense items, and checks the escrows with money.
     fn check_other_open_rows(&mut self, totals: &mut Totals) -> Result<(), LoadError> {
-        let (source, counts) = (self.view.rows, &mut totals.counts);
+        let source = self.view.rows;
+        let counts = &mut totals.counts;
+
         counts.pending_credits = scan_all(
             source,
             rows::PENDING_CREDIT,
@@ -104,11 +117,13 @@ impl Auditor<'_> {
                 Ok(())
             },
         )?;
+
         counts.suspense_items =
             scan_all(source, rows::SUSPENSE_ITEM, &mut |_: JournalNumber, item: SuspenseItem| {
                 add(totals.suspense.entry(item.money.currency).or_default(), item.money.amount);
                 Ok(())
             })?;
+
         let mut escrows = 0_u128;
         counts.packets =
             scan_all(source, rows::PAID_PACKET, &mut |packet: PacketId, _: PaidPacketRow| {
@@ -117,19 +132,22 @@ impl Auditor<'_> {
                 escrows = escrows.wrapping_add(checksum::weighted(packet.bits(), balance));
                 Ok(())
             })?;
-        let what = "escrows";
+        let what = ChecksumKind::Escrows;
         self.check(escrows == self.checkpoint.escrows, Discrepancy::ChecksumDiffers { what });
         Ok(())
     }
 
+    /// Adds up all accounts, and subtracts each customer's fields from the checksums.
     fn check_all_accounts(&mut self, totals: &mut Totals) -> Result<(), LoadError> {
         totals.counts.accounts = 0;
-        let mut escrows_with_money = 0;
+        let mut escrows_with_money = 0_u64;
+
         scan_all(self.view.rows, rows::ACCOUNT, &mut |key: AccountKey, row: Account| {
             totals.sums.entry(row.currency).or_default().add(key, i128::from(row.balance.0));
             match (key, row.body) {
                 (AccountKey::Customer(id), AccountBody::Customer(customer)) => {
-                    increment(&mut totals.counts.accounts);
+                    totals.counts.accounts.increase(1);
+
                     let checksums = &mut self.checksums;
                     checksums.held.subtract(id.0, customer.held.0);
                     checksums.incoming.subtract(id.0, customer.incoming.0);
@@ -138,6 +156,7 @@ impl Auditor<'_> {
                     checksums.packets.subtract(id.0, customer.packets);
                     checksums.statement_lines.subtract(id.0, customer.statement.lines);
                     checksums.statement_rows.subtract(id.0, length(&tail_of(id, &row)?));
+
                     // An account with entries was checked with its last entry.
                     if customer.statement.lines == 0 {
                         self.check_row(key, &row, 0);
@@ -145,30 +164,37 @@ impl Auditor<'_> {
                 }
                 (AccountKey::Escrow(_), AccountBody::Escrow { payer, .. }) => {
                     if row.balance != Fen::ZERO {
-                        increment(&mut escrows_with_money);
+                        escrows_with_money.increase(1);
                         self.checksums.packets.add(payer.0, 1);
                     }
                 }
+                // `check_internal_accounts` checks the internal accounts that have entries.
                 _ if self.checkpoint.balances.contains_key(&key) => {}
                 _ => self.check_row(key, &row, 0),
             }
             Ok(())
         })?;
-        self.compare("paid packets", totals.counts.packets, escrows_with_money);
+
+        self.compare(CountKind::PaidPackets, totals.counts.packets, escrows_with_money);
         Ok(())
     }
 
     /// Counts the transfers, the statement lines and the orders. Those that the journal requires
     /// were checked with their entries, so this finds additional ones.
     fn check_all_other_rows(&mut self, totals: &mut Totals) -> Result<(), LoadError> {
-        let (source, mut transfers) = (self.view.rows, 0_u64);
+        let source = self.view.rows;
+
+        let mut transfers = 0_u64;
         rows::scan_bytes(source, &[rows::TRANSFER], &prefix_end(&[rows::TRANSFER]), |key, row| {
-            let results = buckets::decode_row(key, row)?.into_iter();
-            let booked = results.filter_map(|(_, stored)| stored.effect.journal_number());
-            booked.for_each(|_| increment(&mut transfers));
+            for (_, stored) in buckets::decode_row(key, row)? {
+                if stored.effect.journal_number().is_some() {
+                    transfers.increase(1);
+                }
+            }
             Ok(true)
         })?;
-        self.compare("transfers", self.checkpoint.last.0, transfers);
+        self.compare(CountKind::Transfers, self.checkpoint.last.0, transfers);
+
         rows::scan_bytes(
             source,
             &[rows::STATEMENT],
@@ -180,6 +206,7 @@ impl Auditor<'_> {
                 Ok(true)
             },
         )?;
+
         totals.counts.orders = scan_all(source, rows::ORDER, &mut |order: OrderId, row: Order| {
             if let OrderState::Paid(payment) = row.state {
                 self.checksums.order_payments.subtract(order.0, row.money.amount.0);
@@ -194,16 +221,14 @@ impl Auditor<'_> {
     fn check_internal_accounts(&mut self) -> Result<(), LoadError> {
         for (key, summed) in self.checkpoint.balances.clone() {
             let body = self.check_balance(key, summed)?.map(|row| row.body);
-            if let (
-                AccountKey::Clearing(peer, currency),
-                Some(AccountBody::Clearing { sent, received }),
-            ) = (key, body)
-            {
-                let [in_sent, in_received] = [&self.checkpoint.sent, &self.checkpoint.received]
-                    .map(|payments| payments.get(&(peer, currency)).copied().unwrap_or(0));
-                self.compare("payments sent", sent, in_sent);
-                self.compare("payments received", received, in_received);
-            }
+            let AccountKey::Clearing(peer, currency) = key else { continue };
+            let Some(AccountBody::Clearing { sent, received }) = body else { continue };
+
+            let counted_sent = self.checkpoint.sent.get(&(peer, currency)).copied().unwrap_or(0);
+            let counted_received =
+                self.checkpoint.received.get(&(peer, currency)).copied().unwrap_or(0);
+            self.compare(CountKind::PaymentsSent, sent, counted_sent);
+            self.compare(CountKind::PaymentsReceived, received, counted_received);
         }
         Ok(())
     }
@@ -212,22 +237,25 @@ impl Auditor<'_> {
     /// zero.
     fn check_state(&mut self, state: &State, totals: &Totals) {
         for ((what, stored), (_, counted)) in
-            state.counts.with_names().into_iter().zip(totals.counts.with_names())
+            state.counts.with_kinds().into_iter().zip(totals.counts.with_kinds())
         {
             self.compare(what, stored, counted);
         }
+
         let last = self.checkpoint.last;
-        self.compare("journal", state.last.0, last.0);
+        self.compare(CountKind::Journal, state.last.0, last.0);
         self.check(state.hash == self.checkpoint.hash, Discrepancy::ChainBroken { last });
+
         let currencies: BTreeSet<_> =
             state.sums.keys().chain(totals.sums.keys()).copied().collect();
         for currency in currencies {
-            let [sums, saved] = [&totals.sums, &state.sums]
-                .map(|sums| sums.get(&currency).copied().unwrap_or_default());
+            let sums = totals.sums.get(&currency).copied().unwrap_or_default();
+            let saved = state.sums.get(&currency).copied().unwrap_or_default();
             self.check(sums == saved, Discrepancy::SumsDiffer { currency });
             self.check(sums.total() == 0, Discrepancy::SumNotZero { currency, sum: sums.total() });
-            let (stored, counted) =
-                (sums.suspense, totals.suspense.get(&currency).copied().unwrap_or_default());
+
+            let stored = sums.suspense;
+            let counted = totals.suspense.get(&currency).copied().unwrap_or_default();
             self.check(
                 stored == counted,
                 Discrepancy::SuspenseDiffers { currency, stored, counted },

@@ -2,7 +2,7 @@
 //! A chain of linked operations must succeed or fail as a whole, so it uses a separate cache that
 //! can be discarded.
 
-use super::{Transaction, decode_or_panic};
+use super::{Transaction, TransferSlots, decode_or_panic};
 use crate::account::{Account, AccountBody, AccountKey, AccountStatus, Customer};
 use crate::account_cache::{AccountCache, AccountSlot, CacheState};
 use crate::ids::AccountId;
@@ -36,10 +36,12 @@ impl Transaction<'_> {
         {
             return Some((*self.cache.accounts.get(slot), CacheState::Clean));
         }
+
         if let Some(value) = self.rows.get_at(row) {
             return decode_or_panic(rows::account(key).as_slice(), value)
                 .map(|account| (account, CacheState::Clean));
         }
+
         let (currency, body) = match key {
             AccountKey::Customer(_) | AccountKey::Escrow(_) => return None,
             AccountKey::Clearing(_, currency) => {
@@ -58,6 +60,7 @@ impl Transaction<'_> {
         if let Some(slot) = self.accounts().find(row) {
             return Some(slot);
         }
+
         let (account, state) = self.load_account(key, row)?;
         Some(self.accounts_mut().insert(row, account, state))
     }
@@ -101,21 +104,21 @@ impl Transaction<'_> {
         debit: AccountKey,
         credit: AccountKey,
         currency: Currency,
-    ) -> Result<(AccountSlot, AccountSlot), Refusal> {
-        let debit = self.account_slot(debit).ok_or(Refusal::DebitUnknown)?;
-        let credit = self.account_slot(credit).ok_or(Refusal::CreditUnknown)?;
-        let slots = (debit, credit);
-        let (debit, credit) = (self.account_at(debit), self.account_at(credit));
-        let status = |account: &Account| {
-            account.customer().map_or(AccountStatus::Open, |customer| customer.status)
+    ) -> Result<TransferSlots, Refusal> {
+        let slots = TransferSlots {
+            debit: self.account_slot(debit).ok_or(Refusal::DebitUnknown)?,
+            credit: self.account_slot(credit).ok_or(Refusal::CreditUnknown)?,
         };
-        if status(debit) == AccountStatus::Closed {
+
+        let debit = self.account_at(slots.debit);
+        let credit = self.account_at(slots.credit);
+        if status_of(debit) == AccountStatus::Closed {
             return Err(Refusal::DebitClosed);
         }
-        if status(credit) == AccountStatus::Closed {
+        if status_of(credit) == AccountStatus::Closed {
             return Err(Refusal::CreditClosed);
         }
-        if status(debit) == AccountStatus::Frozen {
+        if status_of(debit) == AccountStatus::Frozen {
             return Err(Refusal::DebitFrozen);
         }
         if debit.currency != currency || credit.currency != currency {
@@ -124,15 +127,16 @@ impl Transaction<'_> {
         Ok(slots)
     }
 
-    /// Copies of both accounts of a transfer. It makes the checks of [`Self::transfer_slots`].
+    /// Copies of the debit and the credit account of a transfer. It makes the checks of
+    /// [`Self::transfer_slots`].
     pub(crate) fn transfer_accounts(
         &mut self,
         debit: AccountKey,
         credit: AccountKey,
         currency: Currency,
     ) -> Result<(Account, Account), Refusal> {
-        let (debit, credit) = self.transfer_slots(debit, credit, currency)?;
-        Ok((*self.account_at(debit), *self.account_at(credit)))
+        let slots = self.transfer_slots(debit, credit, currency)?;
+        Ok((*self.account_at(slots.debit), *self.account_at(slots.credit)))
     }
 
     /// A copy of a customer's account that may be debited. Refuses: `DebitUnknown`, `DebitFrozen`,
@@ -150,4 +154,9 @@ impl Transaction<'_> {
             AccountStatus::Closed => Err(Refusal::DebitClosed),
         }
     }
+}
+
+/// The ledger's own accounts are always open.
+fn status_of(account: &Account) -> AccountStatus {
+    account.customer().map_or(AccountStatus::Open, |customer| customer.status)
 }

@@ -8,7 +8,7 @@ use crate::idempotency::{Fingerprint, IdempotencyKey, StoredResult};
 use crate::operation::Operation;
 use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
-use crate::rows;
+use crate::rows::{self, BucketKey};
 
 /// An idempotency key and the position of its result in the cache. Keeping the position saves a
 /// second lookup when the result is stored.
@@ -21,10 +21,11 @@ pub(crate) struct ResultSlot {
 impl Transaction<'_> {
     /// Looks up the slot of a key's result. Panics if the command did not declare the bucket's row.
     pub(crate) fn result_slot(&mut self, key: IdempotencyKey) -> ResultSlot {
-        let (bucket_key, last_byte) = rows::bucket(key);
+        let BucketKey { row: bucket_key, last_byte } = rows::bucket(key);
         let row = self.rows.index_of(bucket_key.as_slice());
         assert!(row.is_some(), "a command reads a result that it did not declare");
         let row = row.unwrap_or_default();
+
         let bucket = self.cache.buckets.find(row, last_byte).unwrap_or_else(|| {
             let bucket = self.cache.buckets.load(row, last_byte, self.rows.get_at(row));
             assert!(bucket.is_ok(), "the row {:02x?} is damaged", bucket_key.as_slice());
@@ -33,9 +34,14 @@ impl Transaction<'_> {
         ResultSlot { key, bucket }
     }
 
+    /// The result in this slot, including one that the running chain has stored.
     pub(crate) fn stored_result(&self, slot: &ResultSlot) -> Option<StoredResult> {
-        let in_chain = self.chain.as_ref().and_then(|chain| chain.results.get(&slot.key)).copied();
-        in_chain.or_else(|| self.cache.buckets.get(slot.bucket))
+        if let Some(chain) = &self.chain
+            && let Some(result) = chain.results.get(&slot.key)
+        {
+            return Some(*result);
+        }
+        self.cache.buckets.get(slot.bucket)
     }
 
     /// Stores a result, and replaces an older one.
@@ -59,20 +65,25 @@ impl Transaction<'_> {
         operation: &Operation,
     ) -> Option<OperationResult> {
         let stored = self.stored_result(slot)?;
-        let is_repeat = || stored.fingerprint == Fingerprint::of(&rows::bytes_of(operation));
-        Some(match stored.effect {
-            Effect::Cancelled => Err(Refusal::OrderCancelled),
-            Effect::Posted(_) if is_repeat() => Ok(Effect::Held),
-            Effect::Refused(refusal) if is_repeat() => Err(refusal),
-            effect if is_repeat() => Ok(effect),
+        if stored.effect == Effect::Cancelled {
+            return Some(Err(Refusal::OrderCancelled));
+        }
+
+        let is_repeat = stored.fingerprint == Fingerprint::of(&rows::bytes_of(operation));
+        if is_repeat {
+            return Some(match stored.effect {
+                Effect::Posted(_) => Ok(Effect::Held),
+                Effect::Refused(refusal) => Err(refusal),
+                effect => Ok(effect),
+            });
+        }
+
+        Some(match operation {
             // A repair has booked this share, and did not know all fields of its operation.
-            effect
-                if matches!(operation, Operation::CreditShare(_))
-                    && stored.fingerprint == Fingerprint::default() =>
-            {
-                Ok(effect)
+            Operation::CreditShare(_) if stored.fingerprint == Fingerprint::default() => {
+                Ok(stored.effect)
             }
-            _ if matches!(operation, Operation::RefundPacket(_)) => Err(Refusal::AlreadyRefunded),
+            Operation::RefundPacket(_) => Err(Refusal::AlreadyRefunded),
             _ => Err(Refusal::IdReused),
         })
     }
@@ -83,12 +94,13 @@ impl Transaction<'_> {
         if !refusal.is_temporary() || !operation.stores_refusals() {
             return;
         }
-        let Some(slot) = operation.idempotency_key().map(|key| self.result_slot(key)) else {
-            return;
-        };
+        let Some(key) = operation.idempotency_key() else { return };
+
+        let slot = self.result_slot(key);
         self.store_effect(&slot, operation, Effect::Refused(refusal));
     }
 
+    /// Stores the effect of an operation with its fingerprint, by which a repeat is recognized.
     pub(crate) fn store_effect(
         &mut self,
         slot: &ResultSlot,

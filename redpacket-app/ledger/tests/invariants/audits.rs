@@ -7,8 +7,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use redpacket_ledger::limits::{AUDIT_STATEMENT_LINES, STATEMENT_TAIL_LINES};
 use redpacket_ledger::{
-    Account, AccountKey, AuditCheckpoint, Currency, Discrepancy, Fen, HashedPage, IdempotencyKey,
-    JournalEntry, JournalNumber, LedgerView, TransferId,
+    Account, AccountKey, AuditCheckpoint, ChecksumKind, CountKind, Currency, Discrepancy, Fen,
+    HashedPage, IdempotencyKey, JournalEntry, JournalNumber, LedgerView, TransferId,
 };
 use tercet_machine::{Key, Layout};
 
@@ -137,7 +137,11 @@ fn a_removed_entry_is_found() {
     let reported =
         audit_after(|rows| drop(rows.remove(&row_key(tags::JOURNAL, &JournalNumber(21)))));
     assert!(
-        reported.contains(&Discrepancy::CountDiffers { what: "journal", stored: 21, counted: 20 }),
+        reported.contains(&Discrepancy::CountDiffers {
+            what: CountKind::Journal,
+            stored: 21,
+            counted: 20
+        }),
         "{reported:?}"
     );
 }
@@ -210,9 +214,8 @@ fn lost_rows_of_an_account_are_found() {
         reported
             .iter()
             .map(|discrepancy| match discrepancy {
-                Discrepancy::ChecksumDiffers { what } | Discrepancy::CountDiffers { what, .. } => {
-                    (*what).to_owned()
-                }
+                Discrepancy::ChecksumDiffers { what } => what.to_string(),
+                Discrepancy::CountDiffers { what, .. } => what.to_string(),
                 other => other.to_string(),
             })
             .collect()
@@ -236,7 +239,7 @@ fn lost_rows_of_an_account_are_found() {
         account: redpacket_ledger::AccountId(ANN),
         number: JournalNumber(1),
     };
-    assert_eq!(reported, [first, Discrepancy::ChecksumDiffers { what: "statements" }]);
+    assert_eq!(reported, [first, Discrepancy::ChecksumDiffers { what: ChecksumKind::Statements }]);
     let reported = audit_after(|rows| {
         drop(rows.remove(&row_key(tags::PENDING_CREDIT, &pending_key(BEN, THERE, share(9, 1)))));
     });
@@ -264,7 +267,7 @@ fn a_lost_or_wrong_transfer_is_found() {
         reported,
         [
             Discrepancy::TransferLost { key, number },
-            Discrepancy::CountDiffers { what: "transfers", stored: 21, counted: 20 },
+            Discrepancy::CountDiffers { what: CountKind::Transfers, stored: 21, counted: 20 },
         ]
     );
     assert_eq!(reported[0].to_string(), "transfer 2 is lost: journal entry 2 has no transfer");
@@ -310,7 +313,7 @@ fn a_changed_escrow_or_running_balance_is_found() {
     let escrow = row_key(tags::ACCOUNT, &AccountKey::Escrow(packet_id(1)));
     let reported =
         audit_after(|rows| change_row::<Account>(rows, &escrow, |row| row.balance = Fen(201)));
-    assert_eq!(reported[0], Discrepancy::ChecksumDiffers { what: "escrows" });
+    assert_eq!(reported[0], Discrepancy::ChecksumDiffers { what: ChecksumKind::Escrows });
     let (account, number) = (customer(BEN), JournalNumber(2));
     let reported =
         audit_after(|rows| change_entry(rows, number, |entry| entry.credit_balance = Fen(501)));

@@ -153,7 +153,7 @@ fn a_held_shard_says_what_would_expire() {
         assert!(shard.apply(operation).is_ok());
     }
     for (now, expected) in [(1_000, "1 journal"), (2_000, "1 holds"), (99_000, "2 open orders")] {
-        let lines = shard.host.machine().describe_release(&shard.store, TimestampMs(now));
+        let lines = shard.host.machine().describe_activation(&shard.store, TimestampMs(now));
         let lines = lines.expect("rows in memory can be read");
         assert!(lines.iter().any(|line| line.starts_with(expected)), "{lines:?}");
     }

@@ -51,7 +51,7 @@ fn a_packet_with_a_new_claim_is_not_voided() {
     shard.run(&void);
     assert_eq!(shard.host.machine().counts().uncredited, 1);
     let lines =
-        shard.host.machine().describe_release(&shard.store, shard.now.plus(u64::from(u32::MAX)));
+        shard.host.machine().describe_activation(&shard.store, shard.now.plus(u64::from(u32::MAX)));
     let lines = lines.expect("rows");
     assert!(
         lines[0].starts_with("1 packets would") && lines[1].starts_with("1 claimed"),

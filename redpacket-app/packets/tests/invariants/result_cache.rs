@@ -16,7 +16,7 @@ fn a_user_with_a_share_is_never_refused() {
     let mut cache = ResultCache::default();
     assert_eq!(cache.get(packet, UserId(3)), None, "the cache is empty");
     cache.insert_claim(&first);
-    cache.insert_ended(packet, refusal, view.holders());
+    cache.insert_ended(packet, refusal, view.claimants());
     assert_eq!(cache.get(packet, UserId(1)), Some(CachedResult::Claimed(first)));
     assert_eq!(cache.get(packet, UserId(2)), None, "the credit of this user is not cached");
     assert_eq!(cache.get(packet, UserId(4)), Some(CachedResult::Ended(Refusal::SoldOut)));

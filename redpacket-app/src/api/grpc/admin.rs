@@ -64,17 +64,16 @@ impl Admin for ApiService {
         if shards.is_empty() {
             shards = app.replica.status().iter().map(|status| status.shard).collect();
         }
+
         let replica = std::sync::Arc::clone(&app.replica);
         let hashes = tercet_runtime::run_blocking(move || {
-            let hash = |shard: ShardId| {
-                replica.state_hash(shard).map(|(index, hash)| ShardHash {
-                    shard: shard.0,
-                    index,
-                    hash,
-                })
-            };
-            shards.into_iter().map(hash).collect::<Result<Vec<_>, ShardError>>()
+            let hashes = shards.into_iter().map(|shard| {
+                let (index, hash) = replica.state_hash(shard)?;
+                Ok(ShardHash { shard: shard.0, index, hash })
+            });
+            hashes.collect::<Result<Vec<_>, ShardError>>()
         });
+
         let hashes = hashes.await.unwrap_or_else(|error| Err(error.into()));
         let hashes = hashes.map_err(|error| not_applied(&error.to_string(), Hint::default()))?;
         Ok(Response::new(StateHashReply { hashes }))
@@ -86,9 +85,11 @@ impl Admin for ApiService {
     ) -> Result<Response<OutboxStatusReply>, Status> {
         let app = self.app()?;
         let backlogs = app.sets.all_local::<Set>().into_iter().flat_map(|set| {
-            let (ledger, packets) = (&set.shards.ledger.raft, &set.shards.packets.raft);
+            let ledger = &set.shards.ledger.raft;
+            let packets = &set.shards.packets.raft;
             [(ledger.id(), ledger.outbox_backlog()), (packets.id(), packets.outbox_backlog())]
         });
+
         let pairs = backlogs.flat_map(|(source, targets)| {
             targets.into_iter().map(move |backlog| OutboxBacklog {
                 source: source.0,
@@ -118,6 +119,7 @@ impl Admin for ApiService {
 async fn transfer_leader(app: &App, request: TransferLeaderRequest) -> Result<u64, Status> {
     let TransferLeaderRequest { shard, to } = request;
     let to = if to.is_empty() { None } else { Some(node_number(&to).ok_or_else(bad_node)?) };
+
     let transferred = app.replica.transfer_leader(ShardId(shard), to).await;
     transferred.map_err(|error| not_applied(&error.to_string(), Hint::default()))?;
     wait_for_new_leader(app, ShardId(shard)).await

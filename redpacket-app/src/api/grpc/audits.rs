@@ -20,14 +20,19 @@ use crate::recovery::{Unlock, Unlocking};
 #[tonic::async_trait]
 impl Audits for ApiService {
     async fn audit(&self, request: Request<AuditRequest>) -> Result<Response<AuditReply>, Status> {
-        let (app, AuditRequest { full, job, set }) = (self.app()?, request.into_inner());
+        let app = self.app()?;
+        let AuditRequest { full, job, set } = request.into_inner();
         let sets = if let Some(set) = set {
             vec![SetId(decode::u16_field(set).map_err(app_status)?)]
         } else {
             app.sets.current_ids().await.map_err(app_status)?
         };
-        let work = |progress| audit_sets(Arc::clone(&app.sets), sets, full, progress);
-        Ok(Response::new(match app.audits.request(job, work).await {
+
+        let state = app
+            .audits
+            .request(job, |progress| audit_sets(Arc::clone(&app.sets), sets, full, progress))
+            .await;
+        Ok(Response::new(match state {
             OperatorJob::Running { job, progress } => running(job, progress),
             OperatorJob::Ended(report) => audit_reply(report.map_err(app_status)?),
         }))
@@ -37,17 +42,26 @@ impl Audits for ApiService {
         &self,
         request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockReply>, Status> {
-        let (app, UnlockRequest { job, book }) = (self.app()?, *request.get_ref());
-        let work = |progress| {
+        let app = self.app()?;
+        let UnlockRequest { job, book } = *request.get_ref();
+
+        // Only the request that begins a job is logged, and not those that poll it.
+        let state = app.unlocks.request(job, |progress| {
             let call = OperatorCall::begin(&request, "Unlock");
-            let (sets, replica) = (Arc::clone(&app.sets), Arc::clone(&app.replica));
+            let unlock = Unlock {
+                sets: Arc::clone(&app.sets),
+                replica: Arc::clone(&app.replica),
+                books_differences: book,
+                progress,
+            };
             async move {
-                let result = Box::pin(Unlock { sets, replica, books: book, progress }.run()).await;
+                let result = Box::pin(unlock.run()).await;
                 drop(call.finish(result.as_ref().map_err(|failure| app_status(failure.clone()))));
                 result
             }
-        };
-        Ok(Response::new(match app.unlocks.request(job, work).await {
+        });
+
+        Ok(Response::new(match state.await {
             OperatorJob::Running { job, progress } => {
                 UnlockReply { audit: Some(running(job, progress)), ..UnlockReply::default() }
             }
@@ -61,16 +75,21 @@ fn running(job: u64, progress: String) -> AuditReply {
 }
 
 fn unlock_reply(result: Unlocking) -> UnlockReply {
-    let numbers = |sets: Vec<SetId>| sets.into_iter().map(|set| set.0.into()).collect();
-    let differences = result.differences.into_iter();
-    let differences = differences.map(|it| Difference { set: it.set.0.into(), text: it.text });
+    let differences = result
+        .differences
+        .into_iter()
+        .map(|difference| Difference { set: difference.set.0.into(), text: difference.text });
     UnlockReply {
         audit: Some(audit_reply(result.report)),
-        unlocked_sets: numbers(result.unlocked),
-        read_only_sets: numbers(result.read_only),
+        unlocked_sets: set_numbers(result.unlocked),
+        read_only_sets: set_numbers(result.read_only),
         differences: differences.collect(),
         difference_count: result.difference_count,
     }
+}
+
+fn set_numbers(sets: Vec<SetId>) -> Vec<u32> {
+    sets.into_iter().map(|set| set.0.into()).collect()
 }
 
 fn audit_reply(report: Report) -> AuditReply {
@@ -87,6 +106,8 @@ fn audit_reply(report: Report) -> AuditReply {
         },
     });
     let mut reply = AuditReply { ok, items: items.collect(), ..AuditReply::default() };
+
+    // An audit also reports on damaged shards, whose counts may contradict each other.
     for counts in report.counts {
         let credited = counts.claims.saturating_sub(counts.uncredited);
         reply.packets += counts.packets;

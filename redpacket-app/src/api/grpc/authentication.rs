@@ -17,7 +17,8 @@ use axum::response::Response;
 use redpacket_proto::ledger::v1::ledger_server;
 use redpacket_proto::pay::v1::merchants_server;
 use tercet_net::{
-    BodyError, MessageLimits, PeerInfo, RequestMessages, ResponseLimits, Schema, holding,
+    BodyError, Budget, BudgetPermit, MessageLimits, PeerInfo, RequestMessages, ResponseLimits,
+    Schema, with_permit,
 };
 use tercet_proto::limits::MAX_WIRE_BYTES;
 use tercet_proto::outcome::{Hint, not_applied, unknown};
@@ -34,7 +35,7 @@ use crate::limits::{
 /// The only calls with a stream of requests. tonic reads it, and only while its replies are read.
 const REFLECTION: &str = "/grpc.reflection.";
 
-/// Joined protobuf messages decode as one, with the files of both.
+/// Concatenated descriptor sets decode as one set with the files of both.
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     Schema::new(&[tercet_proto::FILE_DESCRIPTOR_SET, redpacket_proto::FILE_DESCRIPTOR_SET].concat())
 });
@@ -81,42 +82,53 @@ async fn serve(
     next: Next,
 ) -> Result<Response, Status> {
     let peer = request.extensions().get::<PeerInfo>().cloned().unwrap_or_default();
-    let (path, headers) = (request.uri().path(), request.headers());
+    let path = request.uri().path();
+    let headers = request.headers();
     let requirement = requirement_of(path);
     let caller = authentication.check(requirement, path, headers, &peer).map_err(app_status)?;
     if requirement == Requirement::Open {
         peer.protection.count_as_stranger();
     }
+
     let budget = authentication.budget(caller, peer.names.first(), peer.client_address(headers));
-    let hold = |bytes| budget.hold(bytes).ok_or_else(|| message_status(BodyError::BudgetExhausted));
     let head_bytes = head_bytes(request.uri(), headers);
     if path.starts_with(REFLECTION) {
-        let permit = hold(head_bytes + GRPC_STREAM_WINDOW_BYTES as usize)?;
-        return Ok(holding(next.run(request).await, permit));
+        let permit = reserve(&budget, head_bytes + GRPC_STREAM_WINDOW_BYTES as usize)?;
+        return Ok(with_permit(next.run(request).await, permit));
     }
-    let (permit, has_one_reply) = (hold(head_bytes)?, SCHEMA.has_one_reply(path));
+
+    let permit = reserve(&budget, head_bytes)?;
+    let has_one_reply = SCHEMA.has_one_reply(path);
     let limits = MessageLimits {
         budget: budget.clone(),
         message_type: SCHEMA.find(path),
         max_bytes: max_message_bytes(requirement),
         timeout: GRPC_BODY_TIMEOUT,
     };
+
     let mut response =
         RequestMessages::run_charged(request, next, limits).await.map_err(message_status)?;
     if has_one_reply {
         response = RESPONSE_LIMITS.buffer(response, &budget).await;
     }
-    Ok(holding(response, permit))
+    Ok(with_permit(response, permit))
+}
+
+/// Reserves memory for a call. Errors: "not applied" if the budget is exhausted.
+fn reserve(budget: &Budget, bytes: usize) -> Result<BudgetPermit, Status> {
+    budget.try_reserve(bytes).ok_or_else(|| message_status(BodyError::BudgetExhausted))
 }
 
 /// The refusal of a forwarded call to `uri`, if its body has a field that this release would drop.
 pub(crate) fn refuse_newer_call(uri: &str, body: &[u8]) -> Option<Status> {
     /// A flag and the length precede a message of gRPC.
     const PREFIX_BYTES: usize = 5;
-    let message_type = uri.parse().ok().and_then(|uri: axum::http::Uri| SCHEMA.find(uri.path()));
+
+    let uri: axum::http::Uri = uri.parse().ok()?;
+    let message_type = SCHEMA.find(uri.path())?;
     let message = body.get(PREFIX_BYTES..).unwrap_or_default();
-    let decoding = message_type.and_then(|it| it.inspect(message, usize::MAX));
-    let number = decoding?.unknown_field?;
+    let number = message_type.inspect(message, usize::MAX)?.unknown_field?;
+
     Some(bad_form(format!(
         "field {number} needs a higher feature level, which the cluster gets when every node runs the newer release"
     )))

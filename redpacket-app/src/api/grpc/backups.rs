@@ -30,19 +30,22 @@ impl Backups for ApiService {
     ) -> Result<Response<Self::BackupStream>, Status> {
         let replica = &self.app()?.replica;
         let call = OperatorCall::begin(&request, "Backup");
-        if let Err(text) = check_request(request.get_ref()) {
-            return call.finish(Err(Status::invalid_argument(text)));
+        if let Err(error) = check_request(request.get_ref()) {
+            return call.finish(Err(Status::invalid_argument(error.to_string())));
         }
+
         let BackupRequest { shard, index, known, hash_only, .. } = request.into_inner();
         // Index 0 means any index. `known` has the hashes of the chunks that the caller already
         // has.
-        let (shard_id, at_index) = (ShardId(shard), (index > 0).then_some(index));
+        let shard_id = ShardId(shard);
+        let at_index = if index > 0 { Some(index) } else { None };
         let parts = if hash_only {
             replica.export_hash(shard_id, at_index)
         } else {
             replica.export(shard_id, at_index, known)
         };
         let parts = call.finish(parts.map_err(|error| to_status(&error)))?;
+
         let parts =
             futures::stream::unfold(parts, async |mut parts| Some((parts.recv().await?, parts)));
         let parts = parts.map(|part| part.map(encode).map_err(|error| to_status(&error)));
@@ -56,15 +59,16 @@ impl Backups for ApiService {
         let replica = &self.app()?.replica;
         let call = OperatorCall::begin(&request, "PauseWrites");
         let PauseWritesRequest { shard, timeout_ms } = request.into_inner();
+
         let timeout = Duration::from_millis(timeout_ms);
         if timeout > MAX_WRITE_PAUSE {
             let text = format!("timeout_ms may be at most {}", MAX_WRITE_PAUSE.as_millis());
             return call.finish(Err(Status::invalid_argument(text)));
         }
+
         let paused = replica.pause_writes(ShardId(shard), timeout).await;
-        Ok(Response::new(PauseWritesReply {
-            index: call.finish(paused.map_err(|error| to_status(&error)))?,
-        }))
+        let index = call.finish(paused.map_err(|error| to_status(&error)))?;
+        Ok(Response::new(PauseWritesReply { index }))
     }
 
     async fn resume_writes(
@@ -73,10 +77,10 @@ impl Backups for ApiService {
     ) -> Result<Response<ResumeWritesReply>, Status> {
         let replica = &self.app()?.replica;
         let call = OperatorCall::begin(&request, "ResumeWrites");
+
         let resumed = replica.resume_writes(ShardId(request.into_inner().shard)).await;
-        Ok(Response::new(ResumeWritesReply {
-            index: call.finish(resumed.map_err(|error| to_status(&error)))?,
-        }))
+        let index = call.finish(resumed.map_err(|error| to_status(&error)))?;
+        Ok(Response::new(ResumeWritesReply { index }))
     }
 }
 

@@ -25,6 +25,7 @@ fn status(failure: &Failure, service: ServiceKind) -> Status {
         | Failure::Busy { .. }
         | Failure::Unknown(_) => Code::Unavailable,
     };
+
     let (outcome, text) = describe(failure, service);
     let mut status = with_outcome(code, &text, &outcome);
     if let Failure::Elsewhere(set) = failure {
@@ -72,7 +73,10 @@ pub(super) fn check_address<T>(app: &App, request: &Request<T>) -> Result<(), Fa
     if request.extensions().get::<CheckedAddress>().is_some() {
         return Ok(());
     }
-    address(request).map_or(Ok(()), |address| app.access.admission.check_address(address))
+    match address(request) {
+        Some(address) => app.access.admission.check_address(address),
+        None => Ok(()),
+    }
 }
 
 /// The set of an account. Refuses: `SetUnknown`. Errors: `Elsewhere`.
@@ -82,8 +86,10 @@ pub(super) async fn home_of(app: &App, account: AccountId) -> Result<Arc<Set>, F
 
 /// The set of a ledger shard. Refuses: `ShardUnknown`. Errors: `Elsewhere`.
 pub(super) async fn set_of_ledger(app: &App, shard: u32) -> Result<Arc<Set>, Failure> {
-    match SetId::of_shard(ShardId(shard)).filter(|set| set.ledger_shard().0 == shard) {
-        Some(set) if app.sets.exists(set).await? => app.sets.home(set).await,
+    match SetId::of_shard(ShardId(shard)) {
+        Some(set) if set.ledger_shard().0 == shard && app.sets.exists(set).await? => {
+            app.sets.home(set).await
+        }
         _ => Err(RequestError::ShardUnknown.into()),
     }
 }

@@ -71,14 +71,16 @@ pub(crate) fn transfer_request(request: &TransferRequest) -> Decoded<Transfer> {
 /// The transfers of a batch, each with a flag that is true if it is linked to the next transfer.
 /// Refuses: `BadId`, `BadField`.
 pub(crate) fn batch_transfers(request: &BatchRequest) -> Decoded<Vec<(bool, Transfer)>> {
-    let decode_item = |item: &BatchTransfer| {
-        let transfer = item.transfer.as_ref().ok_or(RequestError::BadField)?;
-        Ok((item.linked, transfer_request(transfer)?))
-    };
-    request.transfers.iter().map(decode_item).collect()
+    request.transfers.iter().map(batch_transfer).collect()
 }
 
-/// Takes the number of a kind, because the getter of a list leaves out unknown ones. Refuses: `BadField`.
+fn batch_transfer(item: &BatchTransfer) -> Decoded<(bool, Transfer)> {
+    let transfer = item.transfer.as_ref().ok_or(RequestError::BadField)?;
+    Ok((item.linked, transfer_request(transfer)?))
+}
+
+/// Takes the raw number of a kind, because prost's getter of a list skips unknown values. Refuses:
+/// `BadField`.
 pub(crate) fn line_kind(kind: i32) -> Decoded<EntryKind> {
     EntryKind::ALL
         .into_iter()

@@ -19,8 +19,9 @@ impl Degradation for ApiService {
     async fn degrade(&self, request: Request<DegradeRequest>) -> Reply<DegradeReply> {
         let degradation = Arc::clone(&self.app()?.degradation);
         let is_change = !request.get_ref().settings.is_empty();
-        let call = is_change.then(|| OperatorCall::begin(&request, "Degrade"));
+        let call = if is_change { Some(OperatorCall::begin(&request, "Degrade")) } else { None };
         let settings = request.into_inner().settings;
+
         // The task also writes the audit log, because it continues if the caller disconnects.
         let task = tercet_runtime::run_blocking(move || -> Reply<DegradeReply> {
             if let Some(call) = call {

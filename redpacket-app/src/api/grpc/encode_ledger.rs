@@ -63,6 +63,7 @@ pub(super) fn statement_line(
     let entry = &line.entry;
     let counterparty =
         if entry.debit == AccountKey::Customer(account) { entry.credit } else { entry.debit };
+
     StatementLine {
         number: line.number.0,
         transfer: wire_id(transfer_id(entry.key).0),

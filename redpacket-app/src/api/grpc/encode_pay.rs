@@ -1,7 +1,7 @@
 //! Encodes merchants' orders and refunds as protobuf messages.
 
 use bytes::Bytes;
-use redpacket_ledger::{OrderId, OrderPayment, OrderState};
+use redpacket_ledger::{OrderId, OrderState};
 use redpacket_proto::pay::v1 as wire;
 use redpacket_proto::pay::v1::MoneyState;
 
@@ -11,23 +11,22 @@ use crate::pay::merchant_refunds::RefundView;
 use crate::tenpay::settlement::SettlementState;
 
 pub(super) fn order(view: &OrderView) -> wire::Order {
-    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let (state, payment) = match view.state() {
         OrderState::Open => (wire::OrderState::Open, None),
         OrderState::Closed(_) => (wire::OrderState::Closed, None),
         OrderState::Paid(payment) => (wire::OrderState::Paid, Some(payment)),
     };
-    let payer = |payment: OrderPayment| wire_id(payment.payer.0);
+
     wire::Order {
         order: wire_id(view.id.0),
         merchant: wire_id(view.order.merchant.0),
-        number: text(&view.order.number),
+        number: String::from_utf8_lossy(&view.order.number).into_owned(),
         amount_fen: view.order.money.amount.0,
-        subject: text(&view.order.subject),
+        subject: String::from_utf8_lossy(&view.order.subject).into_owned(),
         state: state.into(),
         placed_ms: view.order.placed.0,
         ends_ms: view.order.deadline.0,
-        payer: payment.map_or_else(Bytes::new, payer),
+        payer: payment.map_or_else(Bytes::new, |payment| wire_id(payment.payer.0)),
         paid_ms: payment.map_or(0, |payment| payment.at.0),
         refunded_fen: payment.map_or(0, |payment| payment.refunded.0),
         merchant_name: view.merchant.name.clone(),

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use redpacket_ledger::{
-    AccountStatus, Effect, JournalNumber, LedgerView, OpenAccount, Operation, RestrictAccount,
-    StatementOrder, StatementQuery,
+    AccountKey, AccountStatus, Effect, JournalNumber, LedgerView, OpenAccount, Operation, Refusal,
+    RestrictAccount, StatementOrder, StatementQuery,
 };
 use redpacket_proto::ledger::v1::{
     BalanceAtReply, BalanceAtRequest, CloseAccountReply, CloseAccountRequest, FindAccountReply,
     FindAccountRequest, GetAccountReply, GetAccountRequest, OpenAccountReply, OpenAccountRequest,
     RestrictAccountReply, RestrictAccountRequest, StatementReply, StatementRequest,
 };
-use tercet_machine::TimestampMs;
+use tercet_machine::{LoadError, TimestampMs};
 
 use super::convert::home_of;
 use super::decode;
@@ -28,6 +28,7 @@ pub(super) async fn open(
 ) -> Result<OpenAccountReply, Failure> {
     let account = decode::account(&request.account)?;
     let set = home_of(app, account).await?;
+
     let currency = decode::currency(decode::u16_field(request.currency)?);
     let open = OpenAccount { account, kind: decode::customer_kind(request.kind())?, currency };
     let operation = Operation::OpenAccount(open);
@@ -42,6 +43,7 @@ pub(super) async fn restrict(
 ) -> Result<RestrictAccountReply, Failure> {
     let account = decode::account(&request.account)?;
     let set = home_of(app, account).await?;
+
     let restrict = RestrictAccount {
         account,
         max_balance: request.ceiling_fen.map(redpacket_ledger::Fen),
@@ -58,6 +60,7 @@ pub(super) async fn close(
 ) -> Result<CloseAccountReply, Failure> {
     let account = decode::account(&request.account)?;
     let set = home_of(app, account).await?;
+
     let operation = Operation::CloseAccount(account);
     set.tenpay.ledger_writer.execute_expecting(operation, Effect::Closed).await?;
     Ok(CloseAccountReply {})
@@ -69,14 +72,14 @@ pub(super) async fn get(
 ) -> Result<GetAccountReply, Failure> {
     let account = decode::account(&request.account)?;
     let set = home_of(app, account).await?;
-    let view =
-        set.tenpay.accounts.read_bounded_stale(account, staleness(request.max_stale_ms)?).await?;
+
+    let max_age = staleness(request.max_stale_ms)?;
+    let view = set.tenpay.accounts.read_bounded_stale(account, max_age).await?;
+
     let customer = view.account.customer();
+    let kind = customer.map(|customer| encode::account_kind(customer.kind)).unwrap_or_default();
     Ok(GetAccountReply {
-        kind: customer
-            .map(|customer| encode::account_kind(customer.kind))
-            .unwrap_or_default()
-            .into(),
+        kind: kind.into(),
         currency: u32::from(view.account.currency.0),
         is_open: customer.is_some_and(redpacket_ledger::Customer::is_open),
         balance_fen: view.balance.booked,
@@ -99,16 +102,18 @@ pub(super) async fn balance_at(
 ) -> Result<BalanceAtReply, Failure> {
     let account = decode::account(&request.account)?;
     let set = home_of(app, account).await?;
+
     let read = set.shards.ledger.read_linearizable(|state| {
         let view = LedgerView::over(state.rows);
-        let row = view.account(redpacket_ledger::AccountKey::Customer(account))?;
-        Ok::<_, tercet_machine::LoadError>((
-            row,
-            view.balance_at(account, TimestampMs(request.before_ms))?,
-        ))
+        let row = view.account(AccountKey::Customer(account))?;
+        let balance = view.balance_at(account, TimestampMs(request.before_ms))?;
+        Ok::<_, LoadError>((row, balance))
     });
     let (row, balance) = read.await?;
-    row.ok_or(redpacket_ledger::Refusal::AccountUnknown)?;
+
+    if row.is_none() {
+        return Err(Refusal::AccountUnknown.into());
+    }
     Ok(BalanceAtReply { balance_fen: balance.0 })
 }
 
@@ -118,8 +123,7 @@ pub(super) async fn statement(
 ) -> Result<StatementReply, Failure> {
     let account = decode::account(&request.account)?;
     let set = home_of(app, account).await?;
-    // Protobuf encodes an absent time as 0.
-    let optional_time = |ms: u64| (ms > 0).then_some(TimestampMs(ms));
+
     let query = StatementQuery {
         order: if request.oldest_first {
             StatementOrder::OldestFirst
@@ -129,15 +133,21 @@ pub(super) async fn statement(
         from: optional_time(request.from_ms),
         before: optional_time(request.before_ms),
         kinds: request.kinds.iter().copied().map(decode::line_kind).collect::<Result<_, _>>()?,
-        cursor: (request.cursor > 0).then_some(JournalNumber(request.cursor)),
+        cursor: if request.cursor > 0 { Some(JournalNumber(request.cursor)) } else { None },
         limit: page_size(request.limit, MAX_LEDGER_PAGE as usize)?,
     };
+
     let page =
         set.tenpay.accounts.statement(account, &query, staleness(request.max_stale_ms)?).await?;
     Ok(StatementReply {
         lines: page.lines.iter().map(|line| encode::statement_line(account, line)).collect(),
         next: page.next.map_or(0, |number| number.0),
     })
+}
+
+/// Protobuf encodes an absent time as 0.
+const fn optional_time(ms: u64) -> Option<TimestampMs> {
+    if ms > 0 { Some(TimestampMs(ms)) } else { None }
 }
 
 /// The maximum staleness of a read. Refuses: `BadField`.
@@ -155,6 +165,6 @@ pub(super) async fn find(
     request: &FindAccountRequest,
 ) -> Result<FindAccountReply, Failure> {
     let user = app.sets.find_username(&parse_username(&request.username)?).await?;
-    let account = user.ok_or(redpacket_ledger::Refusal::AccountUnknown)?.account();
+    let account = user.ok_or(Refusal::AccountUnknown)?.account();
     Ok(FindAccountReply { account: account.0.to_be_bytes().to_vec().into() })
 }

@@ -9,17 +9,15 @@ use crate::tenpay::transfer_batch::{LinkedTransfer, book_transfers};
 
 pub(super) async fn batch(app: &App, request: &BatchRequest) -> Result<BatchReply, Failure> {
     let answers = book_transfers(&app.sets, decode_transfers(request)?).await?;
-    Ok(if request.packed.is_empty() {
-        BatchReply {
-            results: answers.iter().map(encode::transfer_result).collect(),
-            ..BatchReply::default()
-        }
+
+    // The reply has the format of the request.
+    let mut reply = BatchReply::default();
+    if request.packed.is_empty() {
+        reply.results = answers.iter().map(encode::transfer_result).collect();
     } else {
-        BatchReply {
-            packed: packed_batch::write(answers.iter().map(|(answer, _)| *answer)),
-            ..BatchReply::default()
-        }
-    })
+        reply.packed = packed_batch::write(answers.iter().map(|(answer, _)| *answer));
+    }
+    Ok(reply)
 }
 
 /// Decodes the transfers, which must be either protobuf messages or in the packed format. Refuses:

@@ -1,10 +1,9 @@
 //! Calls of the ledger service for holds. A hold reserves money until it is posted (booked as a
-//! transfer) or voided (released).
+//! transfer) or voided (cancelled).
 //!
 //! A caller names a hold by its id and its debit account, but the ledger operation needs both
-//! accounts.
-//! The accounts never change, so a possibly stale local read is enough to find them. The ledger
-//! checks the hold again when it applies the operation.
+//! accounts. The accounts never change, so a possibly stale local read is enough to find them. The
+//! ledger checks the hold again when it applies the operation.
 
 use redpacket_ledger::{
     AccountId, AccountKey, Effect, Hold, IdempotencyKey, LedgerView, Operation, PostHold,
@@ -32,16 +31,18 @@ pub(super) async fn hold(app: &App, request: &HoldRequest) -> Result<HoldReply, 
     } else {
         request.timeout_ms
     };
+
     let set = home_of(app, debit).await?;
     let to_shard = set.shards.shard_to_credit(credit).await?;
     let operation =
         Operation::Hold(Hold { id, debit, credit, to_shard, money, hold_ms, code, memo });
-    let payer = (debit, money.amount.0);
-    let reply = set.tenpay.pending.spend(&set.tenpay.accounts, payer, operation).await?;
+    let reply =
+        set.tenpay.pending.spend(&set.tenpay.accounts, debit, money.amount.0, operation).await?;
     match reply.single()? {
         Effect::Held => {}
         other => return Err(unexpected(&other)),
     }
+
     let shard = &set.shards.ledger;
     let stored_hold =
         shard.read_after_commit(reply.index, |state| LedgerView::over(state.rows).hold(id)).await?;
@@ -49,27 +50,38 @@ pub(super) async fn hold(app: &App, request: &HoldRequest) -> Result<HoldReply, 
 }
 
 pub(super) async fn post(app: &App, request: &PostRequest) -> Result<TransferReply, Failure> {
-    let (id, hold) = (decode::transfer_id(&request.id)?, decode::transfer_id(&request.hold)?);
+    let id = decode::transfer_id(&request.id)?;
+    let hold = decode::transfer_id(&request.hold)?;
     let named_debit = decode::account(&request.debit)?;
     let set = home_of(app, named_debit).await?;
+
     let (debit, credit) = match find_hold(&set, named_debit, hold, id).await? {
         FoundHold::Live(accounts) => accounts,
         // A repeated call: the hold is gone, and the accounts are in the journal entry.
         FoundHold::Ended { posting, .. } => posting.ok_or(RequestError::HoldEnded)?,
     };
-    let amount = (request.amount_fen != 0).then_some(redpacket_ledger::Fen(request.amount_fen));
+
+    // Without an amount, the whole hold is posted.
+    let amount = if request.amount_fen == 0 {
+        None
+    } else {
+        Some(redpacket_ledger::Fen(request.amount_fen))
+    };
     book(&set, Operation::PostHold(PostHold { id, hold, debit, credit, amount })).await
 }
 
 pub(super) async fn void(app: &App, request: &VoidRequest) -> Result<VoidReply, Failure> {
-    let (id, hold) = (decode::transfer_id(&request.id)?, decode::transfer_id(&request.hold)?);
+    let id = decode::transfer_id(&request.id)?;
+    let hold = decode::transfer_id(&request.hold)?;
     let named_debit = decode::account(&request.debit)?;
     let set = home_of(app, named_debit).await?;
+
     let (debit, credit) = match find_hold(&set, named_debit, hold, id).await? {
         FoundHold::Live(accounts) => accounts,
         FoundHold::Ended { is_voided: true, .. } => return Ok(VoidReply {}),
         FoundHold::Ended { .. } => return Err(RequestError::HoldEnded.into()),
     };
+
     let operation = Operation::VoidHold(VoidHold { id, hold, debit, credit });
     set.tenpay.ledger_writer.execute_expecting(operation, Effect::Voided).await?;
     Ok(VoidReply {})
@@ -106,9 +118,14 @@ async fn find_hold(
                 .await?
         }
     };
-    let is_of_debit =
-        |found: &FoundHold| !matches!(found, FoundHold::Live((held, _)) if *held != debit);
-    Ok(found.filter(is_of_debit).ok_or(RequestError::HoldUnknown)?)
+
+    match found {
+        None => Err(RequestError::HoldUnknown.into()),
+        Some(FoundHold::Live((hold_debit, _))) if hold_debit != debit => {
+            Err(RequestError::HoldUnknown.into())
+        }
+        Some(found) => Ok(found),
+    }
 }
 
 /// As [`find_hold`]. Returns `None` if the shard has never had the hold.
@@ -120,20 +137,22 @@ fn hold_in_shard(
     if let Some(stored_hold) = view.hold(hold)? {
         return Ok(Some(FoundHold::Live((stored_hold.debit, stored_hold.credit_key()))));
     }
+
+    // The hold has ended, or has never existed.
     let hold_effect = view.transfer(IdempotencyKey::Client(hold))?.map(|stored| stored.effect);
     let Some(hold_effect @ (Effect::Held | Effect::Posted(_))) = hold_effect else {
         return Ok(None);
     };
+
     let effect = view.transfer(IdempotencyKey::Client(id))?.map(|stored| stored.effect);
-    let entry = effect
-        .and_then(Effect::journal_number)
-        .map(|number| view.journal_entry(number))
-        .transpose()?
-        .flatten();
-    let posting = entry.and_then(|entry| match entry.debit {
-        AccountKey::Customer(debit) => Some((debit, entry.credit)),
-        _ => None,
-    });
+    let mut posting = None;
+    if let Some(number) = effect.and_then(Effect::journal_number)
+        && let Some(entry) = view.journal_entry(number)?
+        && let AccountKey::Customer(debit) = entry.debit
+    {
+        posting = Some((debit, entry.credit));
+    }
+
     Ok(Some(FoundHold::Ended {
         posting,
         is_voided: hold_effect == Effect::Held && effect == Some(Effect::Voided),

@@ -1,7 +1,7 @@
 //! Calls of the ledger service that set and read an account's spending limits: the largest payment,
 //! and the maximum sum of a day. The payer's shard enforces the limits when it books a payment.
 
-use redpacket_ledger::{Effect, Fen, LedgerView, Operation, SetSpendingLimit};
+use redpacket_ledger::{AccountKey, Effect, Fen, LedgerView, Operation, Refusal, SetSpendingLimit};
 use redpacket_proto::ledger::v1::{
     GetPaymentLimitsReply, GetPaymentLimitsRequest, LimitPaymentsReply, LimitPaymentsRequest,
 };
@@ -17,6 +17,7 @@ pub(super) async fn set(
 ) -> Result<LimitPaymentsReply, Failure> {
     let account = decode::account(&request.account)?;
     let set = home_of(app, account).await?;
+
     let limit = SetSpendingLimit {
         account,
         max_payment: request.max_payment_fen.map(Fen),
@@ -34,17 +35,20 @@ pub(super) async fn get(
 ) -> Result<GetPaymentLimitsReply, Failure> {
     let account = decode::account(&request.account)?;
     let set = home_of(app, account).await?;
+
     let read = set.shards.ledger.read_linearizable_with_time(|state| {
         let view = LedgerView::over(state.rows);
-        let row = view.account(redpacket_ledger::AccountKey::Customer(account))?;
-        Ok::<_, tercet_machine::LoadError>((row, view.spending_limit(account)?, state.now))
+        let row = view.account(AccountKey::Customer(account))?;
+        let limit = view.spending_limit(account)?.unwrap_or_default();
+        if row.is_none() {
+            return Err(Failure::from(Refusal::AccountUnknown));
+        }
+
+        Ok(GetPaymentLimitsReply {
+            max_payment_fen: limit.max_payment.0,
+            max_day_fen: limit.max_day.0,
+            day_fen_spent: limit.spent_on(state.now).0,
+        })
     });
-    let (row, limit, now) = read.await?;
-    row.ok_or(redpacket_ledger::Refusal::AccountUnknown)?;
-    let limit = limit.unwrap_or_default();
-    Ok(GetPaymentLimitsReply {
-        max_payment_fen: limit.max_payment.0,
-        max_day_fen: limit.max_day.0,
-        day_fen_spent: limit.spent_on(now).0,
-    })
+    read.await
 }

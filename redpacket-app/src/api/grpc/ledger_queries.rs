@@ -9,19 +9,20 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{BoxStream, unfold};
 use redpacket_ledger::{
-    AccountKey, Effect, IdempotencyKey, JournalNumber, JournalPage, LedgerView,
+    AccountId, AccountKey, Effect, IdempotencyKey, JournalNumber, JournalPage, LedgerView, Refusal,
+    TransferId,
 };
 use redpacket_proto::ledger::v1::{
     FollowJournalRequest, GetTransferReply, GetTransferRequest, JournalReply, JournalRequest,
     ListSuspenseItemsReply, ListSuspenseItemsRequest, TransferRequest, TransferState,
     WatchAccountReply, WatchAccountRequest,
 };
+use tercet_machine::LoadError;
 use tercet_proto::Message as _;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
-use super::convert::{home_of, set_of_ledger};
-use super::convert::{ledger_status, wire_id};
+use super::convert::{home_of, ledger_status, set_of_ledger, wire_id};
 use super::decode;
 use super::encode_ledger as encode;
 use crate::api::fields::page_size;
@@ -38,9 +39,10 @@ pub(super) async fn journal(app: &App, request: &JournalRequest) -> Result<Journ
     let limit = page_size(limit, MAX_LEDGER_PAGE as usize)?;
     let from = JournalNumber(request.from.max(1));
     let set = set_of_ledger(app, request.shard).await?;
+
     let read = set.shards.ledger.read_linearizable(|state| {
         let page = LedgerView::over(state.rows).journal(from, limit)?;
-        Ok::<_, tercet_machine::LoadError>((page, state.machine.journal_end().0))
+        Ok::<_, LoadError>((page, state.machine.journal_end().0))
     });
     let (page, last) = read.await?;
     Ok(journal_reply(&page, last))
@@ -53,11 +55,11 @@ pub(crate) fn encode_journal(page: &JournalPage, last: JournalNumber) -> Bytes {
 
 fn journal_reply(page: &JournalPage, last: JournalNumber) -> JournalReply {
     let mut links = page.hashes.iter().peekable();
-    let posting = |(number, entry): &(JournalNumber, redpacket_ledger::JournalEntry)| {
+    let postings = page.entries.iter().map(|(number, entry)| {
         let link = links.next_if(|(end, _)| end == number).map(|(_, link)| link);
         encode::posting(*number, entry, link)
-    };
-    JournalReply { postings: page.entries.iter().map(posting).collect(), last: last.0 }
+    });
+    JournalReply { postings: postings.collect(), last: last.0 }
 }
 
 /// Reserves one of the node's streams. Errors: `Busy` if there are too many.
@@ -72,8 +74,11 @@ pub(super) async fn follow_journal(
     request: &FollowJournalRequest,
 ) -> Result<BoxStream<'static, Result<JournalReply, Status>>, Failure> {
     let shard = Arc::clone(&set_of_ledger(app, request.shard).await?.shards.ledger);
-    let state = Some((JournalCursor::new(shard, JournalNumber(request.from)), stream_permit(app)?));
-    let pages = unfold(state, |state| async move {
+    let cursor = JournalCursor::new(shard, JournalNumber(request.from));
+    let permit = stream_permit(app)?;
+
+    // The stream ends after its first error.
+    let pages = unfold(Some((cursor, permit)), |state| async move {
         let (mut cursor, permit) = state?;
         match cursor.read(MAX_LEDGER_PAGE as usize).await {
             Ok((page, last)) => Some((Ok(journal_reply(&page, last)), Some((cursor, permit)))),
@@ -90,14 +95,19 @@ pub(super) async fn watch_account(
     let account = decode::account(&request.account)?;
     let shard = Arc::clone(&home_of(app, account).await?.shards.ledger);
     let permit = stream_permit(app)?;
+
     let read = shard.read_linearizable(|state| {
         let row = LedgerView::over(state.rows).account(AccountKey::Customer(account))?;
-        Ok::<_, tercet_machine::LoadError>((row, state.machine.journal_end().0))
+        Ok::<_, LoadError>((row, state.machine.journal_end().0))
     });
     let (row, last) = read.await?;
-    row.ok_or(redpacket_ledger::Refusal::AccountUnknown)?;
+    if row.is_none() {
+        return Err(Refusal::AccountUnknown.into());
+    }
+
     let after = if request.after == 0 { last } else { JournalNumber(request.after) };
     let cursor = JournalCursor::new(Arc::clone(&shard), after.next());
+
     let lines = unfold(Some((shard, cursor, permit)), move |state| async move {
         let (shard, mut cursor, permit) = state?;
         loop {
@@ -125,6 +135,7 @@ pub(super) async fn list_suspense_items(
     let limit = page_size(request.limit, MAX_LEDGER_PAGE as usize)?;
     let after = JournalNumber(request.after);
     let set = set_of_ledger(app, request.shard).await?;
+
     let read = set
         .shards
         .ledger
@@ -138,33 +149,49 @@ pub(super) async fn get_transfer(
     app: &App,
     request: &GetTransferRequest,
 ) -> Result<GetTransferReply, Failure> {
-    let (id, account) = (decode::transfer_id(&request.id)?, decode::account(&request.account)?);
+    let id = decode::transfer_id(&request.id)?;
+    let account = decode::account(&request.account)?;
     let set = home_of(app, account).await?;
-    let shard = &set.shards.ledger;
-    let read = shard.read_linearizable(|state| {
-        let view = LedgerView::over(state.rows);
-        let stored = view.transfer(IdempotencyKey::Client(id))?;
-        let number = stored.and_then(|stored| match stored.effect {
-            Effect::Posted(number) => Some(number),
-            effect => effect.journal_number(),
-        });
-        let entry = number.map(|number| view.journal_entry(number)).transpose()?.flatten();
-        // A transfer to another shard may have come back. Its reversal has the error number as its
-        // code.
-        let reversal = match entry.map(|entry| entry.credit) {
-            Some(AccountKey::Clearing(target, _)) => {
-                view.transfer(IdempotencyKey::IncomingReversal(target, id))?
-            }
-            _ => None,
-        };
-        let reversal = reversal.and_then(|reversal| reversal.effect.journal_number());
-        let reversal = reversal.map(|number| view.journal_entry(number)).transpose()?.flatten();
-        let payer = view.account(AccountKey::Customer(account))?;
-        Ok::<_, tercet_machine::LoadError>((stored, entry, view.hold(id)?, reversal, payer))
-    });
-    let (stored, entry, active_hold, reversal, payer) = read.await?;
-    payer.ok_or(redpacket_ledger::Refusal::AccountUnknown)?;
-    let state = match stored.map(|stored| stored.effect) {
+
+    let read = set
+        .shards
+        .ledger
+        .read_linearizable(|state| read_transfer(&LedgerView::over(state.rows), id, account));
+    Ok(read.await?.ok_or(Refusal::AccountUnknown)?)
+}
+
+/// Reads what has become of a transfer or a hold. Returns `None` if the account `payer` does not exist.
+fn read_transfer(
+    view: &LedgerView<'_>,
+    id: TransferId,
+    payer: AccountId,
+) -> Result<Option<GetTransferReply>, LoadError> {
+    let effect = view.transfer(IdempotencyKey::Client(id))?.map(|stored| stored.effect);
+    let entry_number = match effect {
+        Some(Effect::Posted(number)) => Some(number),
+        _ => effect.and_then(Effect::journal_number),
+    };
+    let entry = match entry_number {
+        Some(number) => view.journal_entry(number)?,
+        None => None,
+    };
+
+    // A transfer to another shard may have come back. Its reversal has the error number as its code.
+    let mut reversal = None;
+    if let Some(AccountKey::Clearing(target, _)) = entry.map(|entry| entry.credit)
+        && let Some(stored) = view.transfer(IdempotencyKey::IncomingReversal(target, id))?
+        && let Some(number) = stored.effect.journal_number()
+    {
+        reversal = view.journal_entry(number)?;
+    }
+
+    let payer = view.account(AccountKey::Customer(payer))?;
+    let active_hold = view.hold(id)?;
+    if payer.is_none() {
+        return Ok(None);
+    }
+
+    let state = match effect {
         None => TransferState::Absent,
         // The payer was debited even if the money went to the suspense account.
         Some(Effect::Booked(_) | Effect::InSuspense(_)) => TransferState::Booked,
@@ -176,27 +203,28 @@ pub(super) async fn get_transfer(
         Some(Effect::Refused(_)) => TransferState::Refused,
         Some(_) => TransferState::Voided,
     };
-    let transfer = entry.as_ref().map(encode::transfer_request).or_else(|| {
-        active_hold.map(|active_hold| TransferRequest {
+    let transfer = match (&entry, active_hold) {
+        (Some(entry), _) => Some(encode::transfer_request(entry)),
+        (None, Some(hold)) => Some(TransferRequest {
             id: wire_id(id.0),
-            debit: wire_id(active_hold.debit.0),
-            credit: wire_id(active_hold.credit.0),
-            amount_fen: active_hold.money.amount.0,
-            currency: encode::wire_currency(active_hold.money.currency),
+            debit: wire_id(hold.debit.0),
+            credit: wire_id(hold.credit.0),
+            amount_fen: hold.money.amount.0,
+            currency: encode::wire_currency(hold.money.currency),
             ..TransferRequest::default()
-        })
-    });
-    let journal =
-        stored.and_then(|stored| stored.effect.journal_number()).map_or(0, |number| number.0);
-    let refusal = match stored.map(|stored| stored.effect) {
+        }),
+        (None, None) => None,
+    };
+    let refusal = match effect {
         Some(Effect::Refused(refusal)) => refusal.number(),
         _ => reversal.map_or(0, |entry| entry.code),
     };
-    Ok(GetTransferReply {
+
+    Ok(Some(GetTransferReply {
         state: state.into(),
         transfer,
-        journal,
+        journal: effect.and_then(Effect::journal_number).map_or(0, |number| number.0),
         stamp_ms: entry.map_or(0, |entry| entry.at.0),
         refusal: u32::from(refusal),
-    })
+    }))
 }

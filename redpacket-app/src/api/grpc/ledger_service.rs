@@ -47,19 +47,18 @@ impl Ledger for ApiService {
         &self,
         request: Request<RestrictAccountRequest>,
     ) -> Reply<RestrictAccountReply> {
-        let reply = self::reply(
-            accounts::restrict(self.app_for_program(&request)?, request.get_ref()).await,
-        );
-        self.log_call(&request, "RestrictAccount", &request.get_ref().account, reply)
+        let app = self.app_for_program(&request)?;
+        let result = accounts::restrict(app, request.get_ref()).await;
+        self.log_call(&request, "RestrictAccount", &request.get_ref().account, reply(result))
     }
 
     async fn limit_payments(
         &self,
         request: Request<LimitPaymentsRequest>,
     ) -> Reply<LimitPaymentsReply> {
-        let reply =
-            self::reply(limits::set(self.app_for_program(&request)?, request.get_ref()).await);
-        self.log_call(&request, "LimitPayments", &request.get_ref().account, reply)
+        let app = self.app_for_program(&request)?;
+        let result = limits::set(app, request.get_ref()).await;
+        self.log_call(&request, "LimitPayments", &request.get_ref().account, reply(result))
     }
 
     async fn get_payment_limits(
@@ -73,37 +72,31 @@ impl Ledger for ApiService {
         &self,
         request: Request<CloseAccountRequest>,
     ) -> Reply<CloseAccountReply> {
-        let reply =
-            self::reply(accounts::close(self.app_for_program(&request)?, request.get_ref()).await);
-        self.log_call(&request, "CloseAccount", &request.get_ref().account, reply)
+        let app = self.app_for_program(&request)?;
+        let result = accounts::close(app, request.get_ref()).await;
+        self.log_call(&request, "CloseAccount", &request.get_ref().account, reply(result))
     }
 
     async fn fund(&self, request: Request<FundRequest>) -> Reply<TransferReply> {
         let app = self.app_for_program(&request)?;
         let FundRequest { id, account, amount_fen, currency } = request.into_inner();
-        reply(
-            transfers::fund_or_withdraw(
-                app,
-                (&id, &account),
-                (amount_fen, currency),
-                Operation::Fund,
-            )
-            .await,
-        )
+        let booked =
+            transfers::fund_or_withdraw(app, &id, &account, amount_fen, currency, Operation::Fund);
+        reply(booked.await)
     }
 
     async fn withdraw(&self, request: Request<WithdrawRequest>) -> Reply<TransferReply> {
         let app = self.app_for_program(&request)?;
         let WithdrawRequest { id, account, amount_fen, currency } = request.into_inner();
-        reply(
-            transfers::fund_or_withdraw(
-                app,
-                (&id, &account),
-                (amount_fen, currency),
-                Operation::Withdraw,
-            )
-            .await,
-        )
+        let booked = transfers::fund_or_withdraw(
+            app,
+            &id,
+            &account,
+            amount_fen,
+            currency,
+            Operation::Withdraw,
+        );
+        reply(booked.await)
     }
 
     async fn transfer(&self, request: Request<TransferRequest>) -> Reply<TransferReply> {
@@ -168,20 +161,17 @@ impl Ledger for ApiService {
         &self,
         request: Request<ListSuspenseItemsRequest>,
     ) -> Reply<ListSuspenseItemsReply> {
-        reply(
-            queries::list_suspense_items(self.app_for_program(&request)?, request.get_ref()).await,
-        )
+        let app = self.app_for_program(&request)?;
+        reply(queries::list_suspense_items(app, request.get_ref()).await)
     }
 
     async fn retry_suspense_item(
         &self,
         request: Request<RetrySuspenseItemRequest>,
     ) -> Reply<TransferReply> {
-        let reply = self::reply(
-            transfers::retry_suspense_item(self.app_for_program(&request)?, request.get_ref())
-                .await,
-        );
-        self.log_call(&request, "RetrySuspenseItem", &request.get_ref().id, reply)
+        let app = self.app_for_program(&request)?;
+        let result = transfers::retry_suspense_item(app, request.get_ref()).await;
+        self.log_call(&request, "RetrySuspenseItem", &request.get_ref().id, reply(result))
     }
 }
 
@@ -196,8 +186,10 @@ impl ApiService {
     ) -> Reply<T> {
         let subject: String =
             id.iter().take(size_of::<u128>()).map(|byte| format!("{byte:02x}")).collect();
-        let (caller, address) = (self.program_name(request), convert::address(request));
+        let caller = self.program_name(request);
+        let address = convert::address(request);
         let details = &FIELDS.of_request(request.get_ref());
+
         AuditedCall { caller, address, operation, subject: &subject, details }
             .log_change(reply.as_ref().err().map(LoggedFailure::from));
         reply
@@ -206,9 +198,8 @@ impl ApiService {
     /// The name of the calling program. It is empty for a caller without a credential, which open
     /// registration permits.
     fn program_name<T>(&self, request: &Request<T>) -> &str {
-        let app = self.app().ok();
-        app.and_then(|app| app.access.sessions.check_program(convert::token(request)).ok())
-            .unwrap_or_default()
+        let Ok(app) = self.app() else { return "" };
+        app.access.sessions.check_program(convert::token(request)).unwrap_or_default()
     }
 
     /// Checks that the caller is a program. Refuses: `BadToken`.

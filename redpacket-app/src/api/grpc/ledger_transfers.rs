@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use redpacket_ledger::{
     AccountId, AccountKey, BatchItem, Currency, Effect, ExternalTransfer, IdempotencyKey,
-    LedgerView, Operation, RetrySuspenseItem,
+    JournalNumber, LedgerView, Operation, Refusal, RetrySuspenseItem, TransferId,
 };
 use redpacket_proto::ledger::v1::{RetrySuspenseItemRequest, TransferReply, TransferRequest};
-use tercet_machine::TimestampMs;
+use tercet_machine::{LoadError, TimestampMs};
 
 use super::convert::{home_of, set_of_ledger};
 use super::decode;
@@ -20,8 +20,10 @@ use crate::tenpay::transfer_batch::transfer_operation;
 /// Funds a wallet, or withdraws from it. `operation` is `Operation::Fund` or `Operation::Withdraw`.
 pub(super) async fn fund_or_withdraw(
     app: &App,
-    (id, account): (&Bytes, &Bytes),
-    (fen, currency): (i64, u32),
+    id: &Bytes,
+    account: &Bytes,
+    fen: i64,
+    currency: u32,
     operation: fn(ExternalTransfer) -> Operation,
 ) -> Result<TransferReply, Failure> {
     let account = decode::account(account)?;
@@ -32,8 +34,9 @@ pub(super) async fn fund_or_withdraw(
         money: decode::money(fen, currency)?,
         memo: 0,
     };
+
     let reply =
-        set.tenpay.pending.spend(&set.tenpay.accounts, (account, fen), operation(transfer)).await?;
+        set.tenpay.pending.spend(&set.tenpay.accounts, account, fen, operation(transfer)).await?;
     transfer_reply(&set, &reply).await
 }
 
@@ -43,9 +46,11 @@ pub(super) async fn transfer(
 ) -> Result<TransferReply, Failure> {
     let transfer = decode::transfer_request(request)?;
     let set = home_of(app, transfer.debit).await?;
-    let payer = (transfer.debit, transfer.money.amount.0);
+
     let operation = transfer_operation(&set.shards, transfer).await?;
-    let reply = set.tenpay.pending.spend(&set.tenpay.accounts, payer, operation).await?;
+    let fen = transfer.money.amount.0;
+    let reply =
+        set.tenpay.pending.spend(&set.tenpay.accounts, transfer.debit, fen, operation).await?;
     transfer_reply(&set, &reply).await
 }
 
@@ -57,48 +62,61 @@ pub(super) async fn retry_suspense_item(
     request: &RetrySuspenseItemRequest,
 ) -> Result<TransferReply, Failure> {
     let set = set_of_ledger(app, request.shard).await?;
-    let (id, item_number) =
-        (decode::transfer_id(&request.id)?, redpacket_ledger::JournalNumber(request.number));
-    let shard = &set.shards.ledger;
-    let read = shard.read_linearizable(|state| {
+    let id = decode::transfer_id(&request.id)?;
+    let item = JournalNumber(request.number);
+
+    let read = set.shards.ledger.read_linearizable(|state| {
         let view = LedgerView::over(state.rows);
-        let before = redpacket_ledger::JournalNumber(item_number.0.saturating_sub(1));
-        let item =
-            view.suspense_items(before, 1)?.into_iter().find(|(number, _)| *number == item_number);
-        Ok::<_, tercet_machine::LoadError>((
-            item.map(|(_, credit)| credit),
-            find_booked(&view, id)?,
-        ))
+        let of_item = payee_of_item(&view, item)?;
+        // On a retry the suspense item is already gone, so the payee comes from the journal entry.
+        let of_booking = payee_of_transfer(&view, id)?;
+        Ok::<_, LoadError>(of_item.or(of_booking))
     });
-    let (item, booked) = read.await?;
-    // On a retry the suspense item is already gone, so the account comes from the journal entry.
-    let original_target =
-        item.map(|credit| (Some(credit.account), credit.money.currency)).or(booked);
-    let account = match (request.account.is_empty(), original_target) {
-        (false, _) => decode::account(&request.account)?,
-        (true, Some((Some(account), _))) => account,
-        (true, _) => return Err(redpacket_ledger::Refusal::SuspenseItemUnknown.into()),
+    let payee = read.await?;
+
+    let account = if request.account.is_empty() {
+        payee.and_then(|payee| payee.account).ok_or(Refusal::SuspenseItemUnknown)?
+    } else {
+        decode::account(&request.account)?
     };
-    let currency = original_target.map_or(Currency::CNY, |(_, currency)| currency);
+    let currency = payee.map_or(Currency::CNY, |payee| payee.currency);
+
     let to_shard = set.shards.shard_to_credit(account).await?;
-    let retry = RetrySuspenseItem { id, item: item_number, account, to_shard, currency };
+    let retry = RetrySuspenseItem { id, item, account, to_shard, currency };
     book(&set, Operation::RetrySuspenseItem(retry)).await
 }
 
-/// The credited account and the currency of the transfer `id`, or `None` if it is not booked. The
-/// account is `None` if it belongs to another shard.
-fn find_booked(
-    view: &LedgerView<'_>,
-    id: redpacket_ledger::TransferId,
-) -> Result<Option<(Option<AccountId>, Currency)>, tercet_machine::LoadError> {
+/// Whom a credit is for, and in which currency.
+#[derive(Clone, Copy)]
+struct Payee {
+    /// `None` if the account belongs to another shard.
+    account: Option<AccountId>,
+    currency: Currency,
+}
+
+/// The payee of a suspense item, or `None` if there is no such item.
+fn payee_of_item(view: &LedgerView<'_>, item: JournalNumber) -> Result<Option<Payee>, LoadError> {
+    let before = JournalNumber(item.0.saturating_sub(1));
+    let found = view.suspense_items(before, 1)?.into_iter().find(|(number, _)| *number == item);
+    Ok(found.map(|(_, credit)| Payee {
+        account: Some(credit.account),
+        currency: credit.money.currency,
+    }))
+}
+
+/// The payee of the transfer `id`, or `None` if it is not booked.
+fn payee_of_transfer(view: &LedgerView<'_>, id: TransferId) -> Result<Option<Payee>, LoadError> {
     let stored = view.transfer(IdempotencyKey::Client(id))?;
     let Some(number) = stored.and_then(|stored| stored.effect.journal_number()) else {
         return Ok(None);
     };
-    Ok(view.journal_entry(number)?.map(|entry| match entry.credit {
-        AccountKey::Customer(account) => (Some(account), entry.money.currency),
-        _ => (None, entry.money.currency),
-    }))
+    let Some(entry) = view.journal_entry(number)? else { return Ok(None) };
+
+    let account = match entry.credit {
+        AccountKey::Customer(account) => Some(account),
+        _ => None,
+    };
+    Ok(Some(Payee { account, currency: entry.money.currency }))
 }
 
 /// Executes an operation that books one journal entry.
@@ -111,6 +129,7 @@ pub(super) async fn book(set: &Set, operation: Operation) -> Result<TransferRepl
 async fn transfer_reply(set: &Set, reply: &LedgerReply) -> Result<TransferReply, Failure> {
     let effect = reply.single()?;
     let Some(journal) = effect.journal_number() else { return Err(unexpected(&effect)) };
+
     let booked_ms = booked_at(set, reply, effect).await?.0;
     Ok(TransferReply {
         journal: journal.0,
@@ -124,6 +143,7 @@ async fn booked_at(set: &Set, reply: &LedgerReply, effect: Effect) -> Result<Tim
     if let Some(at) = reply.booked_at(effect) {
         return Ok(at);
     }
+
     let Some(number) = effect.journal_number() else { return Err(unexpected(&effect)) };
     let entry = set
         .shards

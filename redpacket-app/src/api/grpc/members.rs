@@ -30,8 +30,10 @@ impl ApiService {
         node: &str,
         change: impl FnOnce(u64) -> MemberChange,
     ) -> Result<(), Status> {
-        let (shard, change) = (ShardId(shard), change(node_id(node)?));
+        let shard = ShardId(shard);
+        let change = change(node_id(node)?);
         let replica = self.replica()?;
+
         let changed = replica.change_member(shard, change).await;
         changed.map_err(|error| to_status(replica, shard, &error))
     }
@@ -76,13 +78,10 @@ impl Members for ApiService {
     async fn add_member(&self, request: Request<AddMemberRequest>) -> Reply<AddMemberReply> {
         let AddMemberRequest { shard, node, grpc } = request.get_ref();
         let call = OperatorCall::begin(&request, "AddMember");
-        call.finish(
-            self.change_member(*shard, node, |node| MemberChange::Add {
-                node,
-                address: grpc.clone(),
-            })
-            .await,
-        )?;
+
+        let added = self
+            .change_member(*shard, node, |node| MemberChange::Add { node, address: grpc.clone() });
+        call.finish(added.await)?;
         Ok(Response::new(AddMemberReply {}))
     }
 
@@ -92,7 +91,9 @@ impl Members for ApiService {
     ) -> Reply<PromoteMemberReply> {
         let PromoteMemberRequest { shard, node } = request.get_ref();
         let call = OperatorCall::begin(&request, "PromoteMember");
-        call.finish(self.change_member(*shard, node, |node| MemberChange::Promote { node }).await)?;
+
+        let promoted = self.change_member(*shard, node, |node| MemberChange::Promote { node });
+        call.finish(promoted.await)?;
         Ok(Response::new(PromoteMemberReply {}))
     }
 
@@ -102,44 +103,51 @@ impl Members for ApiService {
     ) -> Reply<RemoveMemberReply> {
         let RemoveMemberRequest { shard, node, keep_as_learner, lost } = request.get_ref();
         let call = OperatorCall::begin(&request, "RemoveMember");
-        call.finish(
-            self.change_member(*shard, node, |node| {
-                MemberChange::removal(node, *keep_as_learner, *lost)
-            })
-            .await,
-        )?;
+
+        let removed = self.change_member(*shard, node, |node| {
+            MemberChange::removal(node, *keep_as_learner, *lost)
+        });
+        call.finish(removed.await)?;
         Ok(Response::new(RemoveMemberReply {}))
     }
 
     async fn add_shard(&self, request: Request<AddShardRequest>) -> Reply<AddShardReply> {
         let AddShardRequest { shard, nodes } = request.get_ref();
         let call = OperatorCall::begin(&request, "AddShard");
+
         let add = async {
             let members = nodes.iter().map(|node| node_id(node)).collect::<Result<Vec<_>, _>>()?;
-            let (replica, shard) = (self.replica()?, ShardId(*shard));
+            let replica = self.replica()?;
+            let shard = ShardId(*shard);
             let added = replica.add_shards(shard, &members).await;
             added.map_err(|error| to_status(replica, shard, &error))
         };
+
         call.finish(add.await)?;
         Ok(Response::new(AddShardReply {}))
     }
 
     async fn drain(&self, request: Request<DrainRequest>) -> Reply<DrainReply> {
-        let (replica, drained) = (self.replica()?, request.get_ref().drained);
+        let replica = self.replica()?;
         let call = OperatorCall::begin(&request, "Drain");
-        call.finish(replica.drain(drained).await.map_err(|error| {
+
+        let stored = replica.drain(request.get_ref().drained).await.map_err(|error| {
             not_applied(&format!("cannot store the drain setting: {error}"), Hint::default())
-        }))?;
+        });
+        call.finish(stored)?;
         Ok(Response::new(DrainReply {}))
     }
 
     async fn give_up_nodes(&self, request: Request<GiveUpNodesRequest>) -> Reply<GiveUpNodesReply> {
-        let (replica, nodes) = (self.replica()?, &request.get_ref().nodes);
+        let replica = self.replica()?;
         let call = OperatorCall::begin(&request, "GiveUpNodes");
-        call.finish(node_ids(nodes).and_then(|nodes| {
-            let given_up = replica.give_up_nodes(&nodes);
-            given_up.map_err(|error| to_status(replica, ShardId::DIRECTORY, &error))
-        }))?;
+
+        let given_up = node_ids(&request.get_ref().nodes).and_then(|nodes| {
+            replica
+                .give_up_nodes(&nodes)
+                .map_err(|error| to_status(replica, ShardId::DIRECTORY, &error))
+        });
+        call.finish(given_up)?;
         Ok(Response::new(GiveUpNodesReply {}))
     }
 
@@ -149,35 +157,42 @@ impl Members for ApiService {
     ) -> Reply<RecoverShardReply> {
         let RecoverShardRequest { shard, lost, abandon } = request.get_ref();
         let call = OperatorCall::begin(&request, "RecoverShard");
+
         let recover = async {
             if *abandon {
                 return Err(refusal(
                     "a set holds money, and cannot be abandoned; restore a backup",
                 ));
             }
-            let (replica, shard) = (self.replica()?, ShardId(*shard));
+
+            let replica = self.replica()?;
+            let shard = ShardId(*shard);
             let recovered = replica.recover_shard(shard, node_ids(lost)?, EmptyShard::Refuse).await;
             recovered.map_err(|error| to_status(replica, shard, &error))
         };
+
         call.finish(recover.await)?;
         Ok(Response::new(RecoverShardReply {}))
     }
 
+    /// Activates a shard that is suspended after a restore. The public API calls that a release.
     async fn release_shard(
         &self,
         request: Request<ReleaseShardRequest>,
     ) -> Reply<ReleaseShardReply> {
         let ReleaseShardRequest { shard, dry_run } = *request.get_ref();
         let replica = self.replica()?;
-        let waiting = replica.describe_release(ShardId(shard));
+
+        let waiting = replica.describe_activation(ShardId(shard));
         let waiting = waiting.map_err(|error| not_applied(&error.to_string(), Hint::default()))?;
         let set =
             SetId::of_shard(ShardId(shard)).map(|set| format!("set {set}: ")).unwrap_or_default();
         let waiting = waiting.iter().map(|line| format!("{set}{line}")).collect();
+
         if !dry_run {
             let call = OperatorCall::begin(&request, "ReleaseShard");
-            let released = replica.release(ShardId(shard)).await;
-            call.finish(released.map_err(|error| unknown(&error.to_string(), Hint::default())))?;
+            let result = replica.activate(ShardId(shard)).await;
+            call.finish(result.map_err(|error| unknown(&error.to_string(), Hint::default())))?;
         }
         Ok(Response::new(ReleaseShardReply { waiting }))
     }
@@ -185,9 +200,10 @@ impl Members for ApiService {
     async fn accept_time(&self, request: Request<AcceptTimeRequest>) -> Reply<AcceptTimeReply> {
         let replica = self.replica()?;
         let call = OperatorCall::begin(&request, "AcceptTime");
+
         let accepted = replica.accept_time().await;
-        let AcceptedTime { former_ms, time_ms } = call
-            .finish(accepted.map_err(|error| not_applied(&error.to_string(), Hint::default())))?;
+        let accepted = accepted.map_err(|error| not_applied(&error.to_string(), Hint::default()));
+        let AcceptedTime { former_ms, time_ms } = call.finish(accepted)?;
         Ok(Response::new(AcceptTimeReply { former_ms, time_ms }))
     }
 }

@@ -34,44 +34,55 @@ impl Merchants for ApiService {
     }
 
     async fn place_order(&self, request: Request<PlaceOrderRequest>) -> Reply<Order> {
-        let (app, set, merchant) = self.authorize(&request, |request| &request.merchant).await?;
+        let Authorized { app, set, merchant } =
+            self.authorize(&request, |request| &request.merchant).await?;
+
         let PlaceOrderRequest { number, amount_fen, subject, lifetime_ms, .. } =
             request.into_inner();
         let order =
             NewOrder { merchant, number: &number, amount_fen, subject: &subject, lifetime_ms };
         let place = order.check(|number| app.order_id(merchant, number)).map_err(app_status)?;
+
         reply(set.pay.orders.place(place).await.map(|order| encode::order(&order)))
     }
 
     async fn get_order(&self, request: Request<GetOrderRequest>) -> Reply<Order> {
-        let (app, set, merchant) = self.authorize(&request, |request| &request.merchant).await?;
+        let Authorized { app, set, merchant } =
+            self.authorize(&request, |request| &request.merchant).await?;
         let GetOrderRequest { order, number, .. } = request.get_ref();
         let order = order_id(app, merchant, order, number).map_err(app_status)?;
+
         reply(set.pay.orders.get(merchant, order).await.map(|order| encode::order(&order)))
     }
 
     async fn close_order(&self, request: Request<CloseOrderRequest>) -> Reply<Order> {
-        let (app, set, merchant) = self.authorize(&request, |request| &request.merchant).await?;
+        let Authorized { app, set, merchant } =
+            self.authorize(&request, |request| &request.merchant).await?;
         let CloseOrderRequest { order, number, .. } = request.get_ref();
         let order = order_id(app, merchant, order, number).map_err(app_status)?;
+
         reply(set.pay.orders.close(merchant, order).await.map(|order| encode::order(&order)))
     }
 
     async fn refund_order(&self, request: Request<RefundOrderRequest>) -> Reply<Refund> {
-        let (app, set, merchant) = self.authorize(&request, |request| &request.merchant).await?;
+        let Authorized { app, set, merchant } =
+            self.authorize(&request, |request| &request.merchant).await?;
         let RefundOrderRequest { order, number, refund, amount_fen, .. } = request.get_ref();
         let order = order_id(app, merchant, order, number).map_err(app_status)?;
         let refund_number = merchant_number(refund).map_err(app_status)?;
+
         let refund =
-            set.pay.orders.refund(merchant, order, (refund_number, Money::cny(*amount_fen))).await;
+            set.pay.orders.refund(merchant, order, refund_number, Money::cny(*amount_fen)).await;
         reply(refund.map(|refund| encode::refund(order, refund_number, &refund)))
     }
 
     async fn get_refund(&self, request: Request<GetRefundRequest>) -> Reply<Refund> {
-        let (app, set, merchant) = self.authorize(&request, |request| &request.merchant).await?;
+        let Authorized { app, set, merchant } =
+            self.authorize(&request, |request| &request.merchant).await?;
         let GetRefundRequest { order, number, refund, .. } = request.get_ref();
         let order = order_id(app, merchant, order, number).map_err(app_status)?;
         let refund_number = merchant_number(refund).map_err(app_status)?;
+
         let refund = set.pay.orders.get_refund(merchant, order, refund_number).await;
         reply(refund.map(|refund| encode::refund(order, refund_number, &refund)))
     }
@@ -96,9 +107,18 @@ async fn register(
     let RegisterMerchantRequest { merchant, webhook_url, renew_keys, name, return_url } = request;
     let merchant = decode::account(&merchant)?;
     let set = convert::home_of(app, merchant).await?;
+
     let registration = Registration { name, return_url, webhook_url, renew_keys };
     let secrets = merchant_registration::register(&set.pay, merchant, &registration).await?;
     Ok(RegisterMerchantReply { key: secrets.key, webhook_secret: secrets.webhook_secret })
+}
+
+/// A merchant whose key was checked.
+struct Authorized<'a> {
+    app: &'a Arc<App>,
+    /// The merchant's home.
+    set: Arc<Set>,
+    merchant: AccountId,
 }
 
 impl ApiService {
@@ -108,13 +128,14 @@ impl ApiService {
         &self,
         request: &Request<T>,
         merchant_field: impl Fn(&T) -> &Bytes + Send,
-    ) -> Result<(&Arc<App>, Arc<Set>, AccountId), Status> {
+    ) -> Result<Authorized<'_>, Status> {
         let app = self.app()?;
         convert::check_address(app, request).map_err(app_status)?;
+
         let merchant = decode::account(merchant_field(request.get_ref())).map_err(app_status)?;
         let key = convert::token(request);
         let set = convert::home_of(app, merchant).await.map_err(app_status)?;
         set.pay.merchant_keys.check(key, merchant).await.map_err(app_status)?;
-        Ok((app, set, merchant))
+        Ok(Authorized { app, set, merchant })
     }
 }

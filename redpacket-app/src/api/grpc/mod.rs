@@ -32,7 +32,7 @@ mod service;
 
 pub(crate) use authentication::refuse_newer_call;
 pub(crate) use ledger_queries::encode_journal;
-pub(crate) use risk_client::risk_client;
+pub(crate) use risk_client::{InvalidRiskAddress, risk_client};
 
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ use redpacket_proto::admin::v1::audits_server::AuditsServer;
 use redpacket_proto::admin::v1::degradation_server::DegradationServer;
 use redpacket_proto::ledger::v1::ledger_server::LedgerServer;
 use redpacket_proto::pay::v1::merchants_server::MerchantsServer;
-use tercet_net::{ConnectionLimiter, Incoming, Shutdown, TcpListener};
+use tercet_net::{Incoming, Shutdown};
 use tercet_proto::FILE_DESCRIPTOR_SET;
 use tercet_proto::admin::v1::members_server::MembersServer;
 use tercet_proto::admin::v1::{admin_server::AdminServer, backups_server::BackupsServer};
@@ -59,6 +59,7 @@ use tracing::Instrument as _;
 
 use self::authentication::authenticate;
 use self::service::ApiService;
+use super::Endpoint;
 use super::authentication::Authentication;
 use super::forwarding::{EntryNode, Protocol, forward};
 use super::health::OpenedCell;
@@ -68,6 +69,17 @@ use crate::limits::{
     GRPC_KEEPALIVE_INTERVAL, GRPC_KEEPALIVE_TIMEOUT, GRPC_STREAM_WINDOW_BYTES,
     MAX_GRPC_HEADER_BYTES, MAX_GRPC_OPEN_BYTES, MAX_GRPC_STREAMS, MAX_REQUEST_BYTES,
 };
+
+/// Why the gRPC server has stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum GrpcError {
+    /// The reflection service cannot be built from the descriptors.
+    #[error(transparent)]
+    Reflection(#[from] tonic_reflection::server::Error),
+    /// The server has failed.
+    #[error(transparent)]
+    Transport(#[from] tonic::transport::Error),
+}
 
 fn reflection() -> tonic_reflection::server::Builder<'static> {
     tonic_reflection::server::Builder::configure()
@@ -89,15 +101,16 @@ async fn report_health(app_cell: AppCell, shutdown: Shutdown, reporter: HealthRe
 
 /// Runs the gRPC server. Returns only if it fails.
 pub(crate) async fn serve(
-    (listener, acceptor): (TcpListener, tercet_net::Acceptor),
-    (limiter, shutdown): (ConnectionLimiter, Shutdown),
+    endpoint: Endpoint,
     replication: ReplicationService,
     app_cell: AppCell,
     opened: OpenedCell,
     backup_keys: tercet_backup::BackupKeys,
-) -> Result<(), String> {
-    let reflection_v1 = reflection().build_v1().map_err(|error| error.to_string())?;
-    let reflection_v1alpha = reflection().build_v1alpha().map_err(|error| error.to_string())?;
+) -> Result<(), GrpcError> {
+    let Endpoint { listener, acceptor, limiter, shutdown } = endpoint;
+
+    let reflection_v1 = reflection().build_v1()?;
+    let reflection_v1alpha = reflection().build_v1alpha()?;
     let (reporter, health_service) = tonic_health::server::health_reporter();
     tercet_runtime::spawn(report_health(Arc::clone(&app_cell), shutdown.clone(), reporter));
 
@@ -106,11 +119,13 @@ pub(crate) async fn serve(
         .with_backup_keys(&backup_keys);
     let authentication = Authentication::new(Arc::clone(&app_cell), acceptor.is_plain());
     let authentication = Arc::new(authentication.with_backup_keys(backup_keys));
+
     let incoming = Incoming::new(listener, acceptor, limiter, GRPC_CONNECTION_TIMEOUTS);
     let connections = futures::stream::unfold(incoming, async |mut incoming| {
         let stream = incoming.next().await?;
         Some((Ok::<_, std::io::Error>(stream), incoming))
     });
+
     let degradation =
         DegradationServer::new(api.clone()).max_decoding_message_size(MAX_DEGRADE_REQUEST_BYTES);
     let entry = EntryNode {
@@ -118,12 +133,15 @@ pub(crate) async fn serve(
         protocol: Protocol::Grpc,
         shutdown: shutdown.clone(),
     };
-    let routes = calls(&app_cell)
+    let mut routes = calls(&app_cell)
         .layer(from_fn_with_state(entry, forward))
         .layer(from_fn_with_state(shutdown, with_timeout))
         .layer(from_fn(super::failed_calls::log_grpc));
-    let routes =
-        if tercet_telemetry::is_tracing() { routes.layer(from_fn(traced)) } else { routes };
+    if tercet_telemetry::is_tracing() {
+        routes = routes.layer(from_fn(traced));
+    }
+
+    // Authentication covers all services but replication, which is added afterwards.
     let routes = Routes::from(routes)
         .add_service(AdminServer::new(api.clone()))
         .add_service(MembersServer::new(api.clone()))
@@ -135,6 +153,7 @@ pub(crate) async fn serve(
         .add_service(reflection_v1.max_decoding_message_size(MAX_GRPC_OPEN_BYTES))
         .into_axum_router()
         .layer(from_fn_with_state(authentication, authenticate));
+
     Server::builder()
         .initial_stream_window_size(GRPC_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(GRPC_CONNECTION_WINDOW_BYTES)
@@ -146,8 +165,8 @@ pub(crate) async fn serve(
         .http2_max_pending_accept_reset_streams(Some(MAX_GRPC_STREAMS as usize))
         .add_routes(Routes::from(routes).add_service(replication))
         .serve_with_incoming(connections)
-        .await
-        .map_err(|error| error.to_string())
+        .await?;
+    Ok(())
 }
 
 /// The services whose calls belong to a set.
@@ -165,6 +184,7 @@ async fn with_timeout(State(shutdown): State<Shutdown>, request: Request, next: 
     if shutdown.is_closing() {
         return not_applied("the node is stopping", Hint::default()).into_http();
     }
+
     let response = timeout(GRPC_CALL_TIMEOUT, next.run(request)).await;
     response.unwrap_or_else(|_| unknown("the call has timed out", Hint::default()).into_http())
 }

@@ -29,6 +29,7 @@ pub(crate) fn read(packed: &Bytes) -> Result<Vec<(bool, Transfer)>, RequestError
     if !packed.len().is_multiple_of(PACKED_TRANSFER_BYTES) {
         return Err(RequestError::BadField);
     }
+
     let mut input = Reader::new(packed.clone());
     let count = packed.len() / PACKED_TRANSFER_BYTES;
     let mut transfers = Vec::with_capacity(count);
@@ -39,27 +40,36 @@ pub(crate) fn read(packed: &Bytes) -> Result<Vec<(bool, Transfer)>, RequestError
 }
 
 fn read_transfer(input: &mut Reader) -> Result<(bool, Transfer), DecodeError> {
-    let (id, debit, credit) =
-        (TransferId::decode(input)?, AccountId::decode(input)?, AccountId::decode(input)?);
-    let (memo, amount, code) = (input.u128()?, Fen(input.u64()?.cast_signed()), input.u16()?);
-    let (flags, currency) = (input.u16()?, currency(input.u16()?));
+    // The fields in the order of the record.
+    let id = TransferId::decode(input)?;
+    let debit = AccountId::decode(input)?;
+    let credit = AccountId::decode(input)?;
+    let memo = input.u128()?;
+    let amount = Fen(input.u64()?.cast_signed());
+    let code = input.u16()?;
+    let flags = input.u16()?;
+    let currency = currency(input.u16()?);
     if flags > LINKED || input.u16()? != 0 {
         return Err(DecodeError::Invalid("flags"));
     }
-    Ok((
-        flags == LINKED,
-        Transfer { id, debit, credit, money: Money { amount, currency }, code, memo },
-    ))
+
+    let transfer = Transfer { id, debit, credit, money: Money { amount, currency }, code, memo };
+    Ok((flags == LINKED, transfer))
 }
 
 /// Encodes the results.
 pub(crate) fn write(answers: impl ExactSizeIterator<Item = OperationResult>) -> Bytes {
     let mut packed = BytesMut::with_capacity(answers.len() * RESULT_BYTES);
     for answer in answers {
-        let number = answer.ok().and_then(Effect::journal_number).map_or(0, |number| number.0);
-        packed.put_u64(number);
-        packed.put_u16(answer.err().map_or(0, redpacket_ledger::Refusal::number));
-        packed.put_u16(if matches!(answer, Ok(Effect::Sent(_))) { IN_TRANSIT } else { 0 });
+        let (journal, refusal) = match answer {
+            Ok(effect) => (effect.journal_number().map_or(0, |number| number.0), 0),
+            Err(refusal) => (0, refusal.number()),
+        };
+        let flags = if matches!(answer, Ok(Effect::Sent(_))) { IN_TRANSIT } else { 0 };
+
+        packed.put_u64(journal);
+        packed.put_u16(refusal);
+        packed.put_u16(flags);
         packed.put_u32(0);
     }
     packed.freeze()

@@ -14,7 +14,15 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::convert::wire_id;
 use crate::limits::RISK_TIMEOUT;
-use crate::pay::risk::{PaymentAttempt, RiskClient};
+use crate::pay::risk::{PaymentAttempt, RiskClient, RiskError};
+
+/// The value of `--risk` is not an address.
+#[derive(Debug, thiserror::Error)]
+#[error("invalid address {address:?} for --risk: {source}")]
+pub struct InvalidRiskAddress {
+    address: String,
+    source: tonic::transport::Error,
+}
 
 struct GrpcRiskClient(GrpcClient<Channel>);
 
@@ -23,28 +31,29 @@ struct GrpcRiskClient(GrpcClient<Channel>);
 pub(crate) fn risk_client(
     address: &str,
     connector: &Connector,
-) -> Result<Arc<dyn RiskClient>, String> {
+) -> Result<Arc<dyn RiskClient>, InvalidRiskAddress> {
     let endpoint = Endpoint::try_from(format!("http://{address}"))
-        .map_err(|error| format!("invalid address {address:?} for --risk: {error}"))?;
+        .map_err(|source| InvalidRiskAddress { address: address.to_owned(), source })?;
     let channel = connector.channel(&endpoint.connect_timeout(RISK_TIMEOUT));
     Ok(Arc::new(GrpcRiskClient(GrpcClient::new(channel))))
 }
 
 impl RiskClient for GrpcRiskClient {
-    fn is_allowed(&self, attempt: PaymentAttempt) -> BoxFuture<'_, Result<bool, String>> {
-        let request = AssessRequest {
+    fn is_allowed(&self, attempt: PaymentAttempt) -> BoxFuture<'_, Result<bool, RiskError>> {
+        let mut request = Request::new(AssessRequest {
             user: wire_id(attempt.payer.0),
             merchant: attempt.merchant.map(|merchant| wire_id(merchant.0)).unwrap_or_default(),
             order: wire_id(attempt.order.0),
             amount_fen: attempt.fen,
-        };
-        let mut client = self.0.clone();
-        let mut request = Request::new(request);
+        });
         if let Some(value) = traces::traceparent().and_then(|value| value.parse().ok()) {
             request.metadata_mut().insert(traces::TRACEPARENT, value);
         }
+
+        let mut client = self.0.clone();
         async move {
-            let reply = client.assess(request).await.map_err(|status| status.to_string())?;
+            let reply =
+                client.assess(request).await.map_err(|status| RiskError::Call(Arc::new(status)))?;
             Ok(reply.into_inner().allowed)
         }
         .boxed()

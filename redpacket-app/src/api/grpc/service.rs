@@ -23,12 +23,12 @@ impl ApiService {
         Self { app_cell, opened: OpenedCell::default(), backup_keys: Arc::default() }
     }
 
-    /// Lets it tell the status of a node that has no services yet.
+    /// Lets the service report the status of a node whose services have not started yet.
     pub(super) fn with_status_of(self, opened: OpenedCell) -> Self {
         Self { opened, ..self }
     }
 
-    /// Lets its status tell under which keys the node can restore a backup.
+    /// Lets the status list the keys with which the node can restore a backup.
     pub(super) fn with_backup_keys(self, keys: &tercet_backup::BackupKeys) -> Self {
         Self { backup_keys: keys.fingerprints().into(), ..self }
     }
@@ -41,6 +41,9 @@ impl ApiService {
     /// The node's replicas. They are open before its services start, which may need a recovery of the
     /// directory. Errors: as [`Self::app`].
     pub(super) fn replica(&self) -> Result<&Arc<RaftNode>, Status> {
-        self.opened.get().map_or_else(|| Ok(&self.app()?.replica), |node| Ok(&node.replica))
+        match self.opened.get() {
+            Some(node) => Ok(&node.replica),
+            None => Ok(&self.app()?.replica),
+        }
     }
 }

@@ -76,14 +76,16 @@ const fn common_headers() -> [(HeaderName, HeaderValue); 4] {
 }
 
 pub(super) fn router() -> Router {
-    ASSETS.iter().fold(Router::new(), |router, &(path, content)| {
+    let mut router = Router::new();
+    for &(path, content) in ASSETS {
         let content_type = media_type(path);
         let etag = format!("\"{}\"", to_hex(&Sha256::digest(content)));
-        router.route(
+        router = router.route(
             path,
             get(async move |headers: HeaderMap| serve(&headers, content_type, content, &etag)),
-        )
-    })
+        );
+    }
+    router
 }
 
 fn serve(
@@ -97,12 +99,14 @@ fn serve(
         .is_some_and(|if_none_match| if_none_match.as_bytes() == etag.as_bytes());
     let mut response =
         if is_cached { StatusCode::NOT_MODIFIED.into_response() } else { content.into_response() };
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    response.headers_mut().extend(common_headers());
+
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    headers.extend(common_headers());
     // The tag is a quoted hexadecimal digest, so it is always a valid header value.
-    response
-        .headers_mut()
-        .extend(HeaderValue::from_str(etag).ok().map(|etag| (header::ETAG, etag)));
+    if let Ok(etag) = HeaderValue::from_str(etag) {
+        headers.insert(header::ETAG, etag);
+    }
     response
 }
 

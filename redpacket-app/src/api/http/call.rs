@@ -7,6 +7,7 @@ use axum::extract::{Query, Request};
 use axum::http::header;
 use axum::http::request::Parts;
 use bytes::Bytes;
+use http_body_util::LengthLimitError;
 use redpacket_packets::UserId;
 use serde::de::DeserializeOwned;
 
@@ -27,14 +28,26 @@ pub(super) struct HttpCall {
     body: Bytes,
 }
 
+/// A phone's request that has passed admission control.
+pub(super) struct Admitted {
+    /// Counts the request as running. The handler must bind it until it ends: `..` in a pattern would
+    /// drop it at once.
+    pub(super) _permit: AdmittedRequest,
+    pub(super) user: UserId,
+    /// The user's home.
+    pub(super) set: Arc<Set>,
+}
+
 impl HttpCall {
-    /// The body is in memory already: the node that received it has read and charged it. Errors:
-    /// `NotApplied` while the node is starting.
+    /// The body is in memory already: the node that received it has read and charged it.
+    ///
+    /// Refuses: `BodyTooLarge`. Errors: `NotApplied` while the node is starting, or if the body
+    /// cannot be read.
     pub(super) async fn new(app_cell: &AppCell, request: Request) -> Result<Self, Failure> {
         let app = Arc::clone(started(app_cell)?);
         let (head, body) = request.into_parts();
-        let body = axum::body::to_bytes(body, MAX_REQUEST_BYTES).await;
-        Ok(Self { app, head, body: body.map_err(|_| RequestError::BodyTooLarge)? })
+        let body = axum::body::to_bytes(body, MAX_REQUEST_BYTES).await.map_err(read_failure)?;
+        Ok(Self { app, head, body })
     }
 
     /// Parses the query of the URL. Refuses: `BadForm`.
@@ -75,41 +88,48 @@ impl HttpCall {
         self.app.access.sessions.check(self.token(), user, self.app.access.now())
     }
 
-    /// Checks that the caller may act for `user`, and passes admission control. Returns the
-    /// request's permit, which the handler holds until it ends, the user, and the user's home.
+    /// Checks that the caller may act for `user`, and passes admission control.
     ///
     /// Refuses: `BadId`, `BadToken`, `SetUnknown`. Errors: `Busy`, `Elsewhere`.
-    pub(super) async fn admit(
-        &self,
-        user: &str,
-        class: RequestClass,
-    ) -> Result<(AdmittedRequest, UserId, Arc<Set>), Failure> {
+    pub(super) async fn admit(&self, user: &str, class: RequestClass) -> Result<Admitted, Failure> {
         self.admit_for(user, class, "").await
     }
 
-    /// As [`Self::admit`], for one of the calls about the packet or order `subject`. Whoever was let in for
-    /// one of them need not wait for the others.
+    /// As [`Self::admit`], for one of the calls about the packet or order `subject`. A user who was
+    /// admitted for one of them does not wait again for the others.
     pub(super) async fn admit_for(
         &self,
         user: &str,
         class: RequestClass,
         subject: &str,
-    ) -> Result<(AdmittedRequest, UserId, Arc<Set>), Failure> {
+    ) -> Result<Admitted, Failure> {
         let user = decode::user(user)?;
         let session = self.session(user)?;
         let set = self.app.sets.home::<Set>(user.set()).await?;
+
         // Reject sessions cached as ended before the user's rate limit is counted, so that a client
         // that was signed out does not use it up.
         if session.is_some_and(|session| set.access.logins.is_cached_as_ended(&session)) {
             return Err(RequestError::BadToken.into());
         }
-        let waiting = self.app.sets.permit_to_wait(user.set())?;
-        let admitted = self.app.access.admission.admit(class, user, subject)?.holding(waiting);
+
+        let wait_permit = self.app.sets.permit_to_wait(user.set())?;
+        let permit =
+            self.app.access.admission.admit(class, user, subject)?.with_wait_permit(wait_permit);
+
         // The full session check follows admission: it reads a row, and rejecting a request must
         // be cheap.
         if let Some(session) = session {
             set.access.logins.check(&session).await?;
         }
-        Ok((admitted, user, set))
+        Ok(Admitted { _permit: permit, user, set })
     }
+}
+
+fn read_failure(error: axum::Error) -> Failure {
+    let cause = error.into_inner();
+    if cause.is::<LengthLimitError>() {
+        return RequestError::BodyTooLarge.into();
+    }
+    Failure::NotApplied(format!("cannot read the body: {cause}"))
 }

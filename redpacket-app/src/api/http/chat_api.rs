@@ -2,7 +2,7 @@
 
 use redpacket_packets::{ChatId, UserId};
 
-use super::call::HttpCall;
+use super::call::{Admitted, HttpCall};
 use super::decode::{self, PhoneCommand, PhoneQuery};
 use super::json::{self, JsonReply, empty_reply, id_to_hex, list, object};
 use super::packet_api::page_request;
@@ -21,50 +21,58 @@ async fn act(set: &Set, chat: ChatId, user: UserId, action: ChatAction) -> JsonR
 
 pub(super) async fn create_chat(call: HttpCall) -> JsonReply {
     let command: PhoneCommand = call.body()?;
-    let (_admitted, owner, set) = call.admit(&command.user, RequestClass::List).await?;
+    let Admitted { _permit, user: owner, set } =
+        call.admit(&command.user, RequestClass::List).await?;
     let chat = decode::chat(&command.chat)?;
+
     let owner_name = name_of(&set.shards, owner).await?;
     if !set.shards.sets.exists(chat.set()).await? {
         return Err(RequestError::SetUnknown.into());
     }
+
     act(&set, chat, owner, ChatAction::Create { name: command.name, owner_name }).await
 }
 
 pub(super) async fn chat(call: HttpCall) -> JsonReply {
     let query: PhoneQuery = call.query()?;
-    let (_admitted, user, set) = call.admit(&query.user, RequestClass::List).await?;
+    let Admitted { _permit, user, set } = call.admit(&query.user, RequestClass::List).await?;
     let chat = decode::chat(&query.chat)?;
     let code = decode::optional_id(&query.invitation)?.map(InvitationCode);
+
     act(&set, chat, user, ChatAction::Read { code }).await
 }
 
 pub(super) async fn join_chat(call: HttpCall) -> JsonReply {
     let command: PhoneCommand = call.body()?;
-    let (_admitted, user, set) = call.admit(&command.user, RequestClass::List).await?;
+    let Admitted { _permit, user, set } = call.admit(&command.user, RequestClass::List).await?;
     let chat = decode::chat(&command.chat)?;
     let code = InvitationCode(decode::id(&command.invitation)?);
+
     let name = name_of(&set.shards, user).await?;
     act(&set, chat, user, ChatAction::Join { code, name }).await
 }
 
 pub(super) async fn leave_chat(call: HttpCall) -> JsonReply {
     let command: PhoneCommand = call.body()?;
-    let (_admitted, user, set) = call.admit(&command.user, RequestClass::List).await?;
+    let Admitted { _permit, user, set } = call.admit(&command.user, RequestClass::List).await?;
     set.red_packet.chats.leave(decode::chat(&command.chat)?, user).await?;
     empty_reply()
 }
 
 pub(super) async fn remove_from_chat(call: HttpCall) -> JsonReply {
     let command: PhoneCommand = call.body()?;
-    let (_admitted, owner, set) = call.admit(&command.user, RequestClass::List).await?;
+    let Admitted { _permit, user: owner, set } =
+        call.admit(&command.user, RequestClass::List).await?;
     let chat = decode::chat(&command.chat)?;
     let member = decode::user(&command.member)?;
+
     act(&set, chat, owner, ChatAction::Remove { member }).await
 }
 
 pub(super) async fn replace_invitation(call: HttpCall) -> JsonReply {
     let command: PhoneCommand = call.body()?;
-    let (_admitted, owner, set) = call.admit(&command.user, RequestClass::List).await?;
+    let Admitted { _permit, user: owner, set } =
+        call.admit(&command.user, RequestClass::List).await?;
     act(&set, decode::chat(&command.chat)?, owner, ChatAction::ReplaceInvitation).await
 }
 
@@ -85,22 +93,24 @@ pub(super) async fn timeline_chat(
 
 pub(super) async fn timeline(call: HttpCall) -> JsonReply {
     let query: PhoneQuery = call.query()?;
-    let (_admitted, user, set) = call.admit(&query.user, RequestClass::List).await?;
+    let Admitted { _permit, user, set } = call.admit(&query.user, RequestClass::List).await?;
     let page = page_request(&query)?;
+
     let chat = timeline_chat(&set, user, &query.chat).await?;
     json::reply(json::timeline(read_timeline(&set.shards, user, chat, page)?, user))
 }
 
 pub(super) async fn qr_code(call: HttpCall) -> JsonReply {
     let query: PhoneQuery = call.query()?;
-    let (_admitted, ..) = call.admit(&query.user, RequestClass::List).await?;
+    let _admitted = call.admit(&query.user, RequestClass::List).await?;
     json::reply(object! { svg: json::qr_svg(&query.text)? })
 }
 
 pub(super) async fn chats(call: HttpCall) -> JsonReply {
     let query: PhoneQuery = call.query()?;
-    let (_admitted, user, set) = call.admit(&query.user, RequestClass::List).await?;
+    let Admitted { _permit, user, set } = call.admit(&query.user, RequestClass::List).await?;
     let after = decode::optional_id(&query.cursor)?.map(ChatId);
+
     let chats = lists::chats(&set.shards, user, after)?;
     let next = json::next_id_cursor(&chats, |(chat, _)| chat.0);
     json::reply(object! { chats: list(chats, json::chat), next: next })
@@ -108,11 +118,13 @@ pub(super) async fn chats(call: HttpCall) -> JsonReply {
 
 pub(super) async fn members(call: HttpCall) -> JsonReply {
     let query: PhoneQuery = call.query()?;
-    let (_admitted, user, set) = call.admit(&query.user, RequestClass::List).await?;
+    let Admitted { _permit, user, set } = call.admit(&query.user, RequestClass::List).await?;
     let chat = decode::chat(&query.chat)?;
     let after = decode::optional_id(&query.cursor)?.map(UserId);
+
     lists::check_member(&set.shards, chat, user).await?;
     let members = set.shards.sets.call(chat.set(), ListMembers { chat, after }).await?.members;
+
     let next = json::next_id_cursor(&members, |(user, _)| user.0);
     let members = list(members, |(user, name)| object! { user: id_to_hex(user.0), name: name });
     json::reply(object! { members: members, next: next })

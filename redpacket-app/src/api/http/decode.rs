@@ -91,6 +91,7 @@ impl NewPacket {
     fn kind(&self) -> Decoded<PacketType> {
         let recipients = self.recipients.iter().map(|recipient| user(recipient));
         let recipients = recipients.collect::<Decoded<Vec<_>>>()?;
+
         match (self.kind.as_str(), recipients.as_slice()) {
             ("direct", [recipient]) if self.chat.is_empty() => {
                 Ok(PacketType::Direct { recipient: *recipient })
@@ -109,13 +110,18 @@ impl NewPacket {
 /// An id of 32 hexadecimal digits. Refuses: `BadId`.
 pub(super) fn id(digits: &str) -> Decoded<u128> {
     // The decoder would also accept 32 digits after "0x".
-    let bytes = const_hex::decode_to_array(digits).ok().filter(|_| digits.len() == 32);
-    bytes.map(u128::from_be_bytes).ok_or(RequestError::BadId)
+    if digits.len() != 32 {
+        return Err(RequestError::BadId);
+    }
+    const_hex::decode_to_array(digits).map(u128::from_be_bytes).map_err(|_| RequestError::BadId)
 }
 
 /// An id, or `None` for the empty string. Refuses: `BadId`.
 pub(super) fn optional_id(digits: &str) -> Decoded<Option<u128>> {
-    (!digits.is_empty()).then(|| id(digits)).transpose()
+    if digits.is_empty() {
+        return Ok(None);
+    }
+    id(digits).map(Some)
 }
 
 /// Refuses: `BadId`.
@@ -144,7 +150,10 @@ pub(super) fn cursor(digits: &str) -> Decoded<Option<ListCursor>> {
 
 /// The hash of a packet's passphrase, or `None` if the passphrase is empty.
 pub(super) fn passphrase(text: &str) -> Option<PacketPassphraseHash> {
-    (!text.is_empty()).then(|| PacketPassphraseHash(Sha256::digest(text).into()))
+    if text.is_empty() {
+        return None;
+    }
+    Some(PacketPassphraseHash(Sha256::digest(text).into()))
 }
 
 #[cfg(test)]

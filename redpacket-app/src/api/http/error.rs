@@ -39,6 +39,7 @@ impl IntoResponse for ErrorResponse {
             Failure::Busy { after_ms } => (StatusCode::TOO_MANY_REQUESTS, Some(after_ms)),
             Failure::Unknown(_) => (StatusCode::GATEWAY_TIMEOUT, None),
         };
+
         let (outcome, text) = describe(&failure, ServiceKind::Other);
         let refusal = if let Outcome::Refused { number } = outcome { Some(number) } else { None };
         let body = object! {
@@ -47,6 +48,7 @@ impl IntoResponse for ErrorResponse {
             text: text,
             retry_after_ms: retry_after_ms,
         };
+
         let mut response = (status, Json(body)).into_response();
         if let Some(ms) = retry_after_ms {
             // `Retry-After` is in whole seconds, so round up.

@@ -24,7 +24,7 @@ use serde::Serialize;
 use tercet_net::Shutdown;
 use tokio::time::{Instant, Interval, interval_at};
 
-use super::call::HttpCall;
+use super::call::{Admitted, HttpCall};
 use super::chat_api::timeline_chat;
 use super::decode::PhoneQuery;
 use super::json::{self, JsonReply, id_to_hex, list, object};
@@ -33,7 +33,7 @@ use crate::limits::{EVENT_KEEPALIVE_EVERY, EVENT_STREAM_LIFETIME, SET_LEADER_TIM
 use crate::overload::RequestClass;
 use crate::packet::feed::{Feed, FeedEvent};
 use crate::packet::notifier::PacketUpdate;
-use crate::packet::user_state::{ShownTimeline, UserState};
+use crate::packet::user_state::{ListedChat, ShownTimeline, UserState};
 use crate::set::Set;
 
 const KEEPALIVE: Bytes = Bytes::from_static(b":\n\n");
@@ -52,12 +52,15 @@ struct EventStream {
 
 pub(super) async fn subscribe(call: HttpCall) -> JsonReply {
     let query: PhoneQuery = call.query()?;
-    let (_admitted, user, set) = call.admit(&query.user, RequestClass::Money).await?;
-    let shown = match query.chat.as_str() {
-        "" => ShownTimeline::None,
-        chat => timeline_chat(&set, user, chat)
-            .await?
-            .map_or(ShownTimeline::Direct, ShownTimeline::Chat),
+    let Admitted { _permit, user, set } = call.admit(&query.user, RequestClass::Money).await?;
+
+    let shown = if query.chat.is_empty() {
+        ShownTimeline::None
+    } else {
+        match timeline_chat(&set, user, &query.chat).await? {
+            Some(chat) => ShownTimeline::Chat(chat),
+            None => ShownTimeline::Direct,
+        }
     };
     let subscriber = call.app.access.subscribers.add(user)?;
 
@@ -68,7 +71,7 @@ pub(super) async fn subscribe(call: HttpCall) -> JsonReply {
         user,
         session: call.session(user)?,
         keepalive: interval_at(now + EVENT_KEEPALIVE_EVERY, EVENT_KEEPALIVE_EVERY),
-        // Phones that have come together do not come back together.
+        // The jitter keeps phones that connected together from reconnecting together.
         ends: now + EVENT_STREAM_LIFETIME.mul_f64(rand::random_range(0.5..1.0)),
     };
     let events = futures::stream::unfold(Box::new(stream), |mut stream| async move {
@@ -84,6 +87,7 @@ pub(super) async fn subscribe(call: HttpCall) -> JsonReply {
             () = subscriber.replaced() => {}
         }
     };
+
     let headers =
         [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
     Ok((headers, Body::from_stream(events.take_until(end))).into_response())
@@ -96,7 +100,9 @@ impl EventStream {
         loop {
             let events = tokio::select! {
                 events = self.feed.next() => events.ok()?,
-                _ = self.keepalive.tick() => return self.goes_on().then_some(KEEPALIVE),
+                _ = self.keepalive.tick() => {
+                    return if self.may_continue() { Some(KEEPALIVE) } else { None };
+                }
             };
 
             let mut encoded = Vec::new();
@@ -109,8 +115,9 @@ impl EventStream {
         }
     }
 
-    /// A node that is cut off from the leaders would show an old state for as long as the stream lasts.
-    fn goes_on(&self) -> bool {
+    /// False once the stream has reached its lifetime, or this node is cut off from the leaders. Such a
+    /// node would show an old state for as long as the stream lasts.
+    fn may_continue(&self) -> bool {
         let shards = &self.set.shards;
         let cut_off_for =
             shards.packets.raft.unavailable_for().max(shards.ledger.raft.unavailable_for());
@@ -139,9 +146,10 @@ impl EventStream {
 }
 
 /// The event depends on its user only by whether the packet is for that user.
-fn packet_event(PacketUpdate { cursor, item, events }: &PacketUpdate, user: UserId) -> Bytes {
+fn packet_event(PacketUpdate { cursor, item, encoded }: &PacketUpdate, user: UserId) -> Bytes {
     let is_for_user = item.item.packet.terms.kind.is_recipient(user, true);
-    let event = events[usize::from(is_for_user)]
+    let cache = if is_for_user { &encoded.for_recipients } else { &encoded.for_others };
+    let event = cache
         .get_or_init(|| encode_event("packet", &json::timeline_item(*cursor, item.clone(), user)));
     event.clone()
 }
@@ -158,9 +166,11 @@ fn state_json(state: UserState, user: UserId) -> impl Serialize {
         received: list(state.received, |received| json::received(received, user)),
         sent: list(state.sent, json::listed_packet),
         direct: list(state.direct, json::listed_packet),
-        chats_next: json::next_id_cursor(&state.chats, |(id, ..)| id.0),
-        chats: list(state.chats, |(id, chat, newest)| object! {
-            chat: id_to_hex(id.0), name: chat.name, members: chat.members,
+        chats_next: json::next_id_cursor(&state.chats, |listed| listed.id.0),
+        chats: list(state.chats, |ListedChat { id, chat, newest }| object! {
+            chat: id_to_hex(id.0),
+            name: chat.name,
+            members: chat.members,
             newest: newest.map(json::listed_packet),
         }),
         timeline: state.timeline.map(|page| json::timeline(page, user)),

@@ -68,8 +68,10 @@ pub(super) fn id_to_hex(id: u128) -> String {
 
 /// The next page's cursor for a list ordered by id. Empty unless the page is full.
 pub(super) fn next_id_cursor<T>(page: &[T], id: impl Fn(&T) -> u128) -> String {
-    let last = page.last().filter(|_| page.len() == MAX_PAGE_ITEMS);
-    last.map_or_else(String::new, |last| id_to_hex(id(last)))
+    match page.last() {
+        Some(last) if page.len() == MAX_PAGE_ITEMS => id_to_hex(id(last)),
+        _ => String::new(),
+    }
 }
 
 /// Formats bytes as hexadecimal digits.
@@ -179,6 +181,7 @@ fn packet(id: PacketId, packet: Packet, progress: Option<PacketProgress>) -> imp
     let shares_left = progress.map_or(0, |progress| progress.shares_left(&packet));
     let expires = packet.expires();
     let terms = packet.terms;
+
     object! {
         packet: id_to_hex(id.bits()),
         order: id_to_hex(terms.reference.0),
@@ -209,16 +212,22 @@ pub(super) fn details(
     viewer: UserId,
 ) -> impl Serialize {
     let claims = list((1..).zip(view.shares), |(number, share)| {
-        let status = own_status.filter(|_| share.user == viewer);
+        let status = if share.user == viewer { own_status } else { None };
         let claim = stored_claim(view.id, share.user, share.claim(number), status);
         ClaimJson { name: share.name, ..claim }
     });
+
+    // The largest share so far is not the luckiest one until the packet says so.
     let has_luckiest = view.progress.luckiest(&view.packet).is_some();
-    let luckiest = view.progress.largest.filter(|_| has_luckiest);
+    let luckiest_share = match view.progress.largest {
+        Some(largest) if has_luckiest => largest.share,
+        _ => 0,
+    };
+
     object! {
         packet: packet(view.id, view.packet, Some(view.progress)),
         claims: claims,
-        luckiest_share: luckiest.map_or(0, |largest| largest.share),
+        luckiest_share: luckiest_share,
     }
 }
 
@@ -286,6 +295,7 @@ pub(super) fn merchant_order(view: OrderView) -> impl Serialize {
         OrderState::Closed(_) => ("closed", None),
         OrderState::Paid(payment) => ("paid", Some(payment)),
     };
+
     object! {
         order: id_to_hex(view.id.0),
         merchant: id_to_hex(view.order.merchant.0),

@@ -93,6 +93,7 @@ pub(super) async fn register(call: HttpCall) -> JsonReply {
     call.app.access.sessions.check_program(call.token())?;
     let merchant = AccountId(decode::id(&merchant)?);
     let set = call.app.sets.home::<Set>(SetId::of(merchant.0)).await?;
+
     let registration = Registration { name, return_url, webhook_url, renew_keys };
     let secrets = merchant_registration::register(&set.pay, merchant, &registration).await?;
     json::reply(object! { key: secrets.key, webhook_secret: secrets.webhook_secret })
@@ -101,6 +102,7 @@ pub(super) async fn register(call: HttpCall) -> JsonReply {
 pub(super) async fn place_order(call: HttpCall) -> JsonReply {
     let fields: MerchantFields = call.body()?;
     let (merchant, set) = authorize(&call, &fields.merchant).await?;
+
     let order = NewOrder {
         merchant,
         number: &fields.number,
@@ -109,6 +111,7 @@ pub(super) async fn place_order(call: HttpCall) -> JsonReply {
         lifetime_ms: fields.lifetime_ms,
     };
     let place = order.check(|number| call.app.order_id(merchant, number))?;
+
     order_with_link(&call.app, set.pay.orders.place(place).await?)
 }
 
@@ -131,8 +134,9 @@ pub(super) async fn refund_order(call: HttpCall) -> JsonReply {
     let (merchant, set) = authorize(&call, &fields.merchant).await?;
     let order = call.app.order_id(merchant, merchant_number(&fields.number)?);
     let number = merchant_number(&fields.refund)?;
+
     let refund =
-        set.pay.orders.refund(merchant, order, (number, Money::cny(fields.amount_fen))).await?;
+        set.pay.orders.refund(merchant, order, number, Money::cny(fields.amount_fen)).await?;
     json::reply(refund_json(order, number, &refund))
 }
 
@@ -141,11 +145,9 @@ pub(super) async fn refund(call: HttpCall) -> JsonReply {
     let (merchant, set) = authorize(&call, &fields.merchant).await?;
     let order = call.app.order_id(merchant, merchant_number(&fields.number)?);
     let number = merchant_number(&fields.refund)?;
-    json::reply(refund_json(
-        order,
-        number,
-        &set.pay.orders.get_refund(merchant, order, number).await?,
-    ))
+
+    let refund = set.pay.orders.get_refund(merchant, order, number).await?;
+    json::reply(refund_json(order, number, &refund))
 }
 
 pub(super) async fn refunds(call: HttpCall) -> JsonReply {
@@ -157,10 +159,14 @@ pub(super) async fn refunds(call: HttpCall) -> JsonReply {
         "" => 0,
         cursor => cursor.parse().map_err(|_| RequestError::BadField)?,
     };
+
     let refunds = set.pay.orders.list_refunds(merchant, order, JournalNumber(after), limit).await?;
-    let last = refunds.last().filter(|_| refunds.len() == limit);
-    let next = last.map_or_else(String::new, |(entry, ..)| entry.0.to_string());
-    let refunds = list(refunds, |(_, number, refund)| refund_json(order, &number, &refund));
+
+    let next = match refunds.last() {
+        Some(last) if refunds.len() == limit => last.entry.0.to_string(),
+        _ => String::new(),
+    };
+    let refunds = list(refunds, |refund| refund_json(order, &refund.number, &refund.view));
     json::reply(object! { refunds: refunds, next: next })
 }
 
@@ -169,17 +175,23 @@ pub(super) async fn orders(call: HttpCall) -> JsonReply {
     let (merchant, set) = authorize(&call, &fields.merchant).await?;
     let limit = page_size(fields.limit, MAX_PAGE_ITEMS)?;
     let after = decode::optional_id(&fields.cursor)?.map(OrderId);
+
     let orders = set.pay.orders.list(merchant, after, limit).await?;
-    let last = orders.last().filter(|_| orders.len() == limit);
-    let next = last.map_or_else(String::new, |last| id_to_hex(last.id.0));
+
+    let next = match orders.last() {
+        Some(last) if orders.len() == limit => id_to_hex(last.id.0),
+        _ => String::new(),
+    };
     json::reply(object! { orders: list(orders, json::merchant_order), next: next })
 }
 
 pub(super) async fn reconciliation(call: HttpCall) -> JsonReply {
     let fields: MerchantFields = call.query()?;
     let (merchant, set) = authorize(&call, &fields.merchant).await?;
+
     let file = reconciliation_file(Arc::clone(&set.shards), merchant, &fields.day).await?;
     let file = limit_download(&call.app.reconciliation_files, merchant, file)?;
+
     let content_type = [(header::CONTENT_TYPE, "text/csv; charset=utf-8")];
     Ok((content_type, Body::from_stream(file)).into_response())
 }
@@ -190,10 +202,10 @@ fn limit_download<S: Stream>(
     merchant: AccountId,
     file: S,
 ) -> Result<impl Stream<Item = S::Item> + use<S>, Failure> {
-    let permit = budget.of(&id_to_hex(merchant.0)).hold(RECONCILIATION_FILE_BYTES);
+    let permit = budget.of(&id_to_hex(merchant.0)).try_reserve(RECONCILIATION_FILE_BYTES);
     let permit = permit.ok_or(Failure::Busy { after_ms: BUSY_RETRY_AFTER_MS })?;
     Ok(file.inspect(move |_| {
-        let _held_until_the_end = &permit;
+        let _charged_until_the_end = &permit;
     }))
 }
 

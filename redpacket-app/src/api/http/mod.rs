@@ -29,39 +29,25 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use redpacket_packets::SetId;
 use serde::Deserialize;
-use tercet_net::{ConnectionLimiter, Shutdown, TcpListener};
+use tercet_net::Shutdown;
 use tercet_proto::traces;
 use tercet_telemetry::MetricsAccess;
 use tracing::Instrument as _;
 
+use super::Endpoint;
 use super::authentication::Authentication;
 use super::forwarding::{EntryNode, Protocol, forward};
 use crate::app::AppCell;
 
-/// Runs the HTTP server. If `is_local` is set, requests from web pages of other sites are refused.
+/// Runs the HTTP server until the shutdown. If `is_local` is set, requests from web pages of other
+/// sites are refused.
 pub(crate) async fn serve(
-    (listener, is_local): (TcpListener, bool),
-    acceptor: tercet_net::Acceptor,
-    (limiter, shutdown): (ConnectionLimiter, Shutdown),
+    endpoint: Endpoint,
+    is_local: bool,
     app_cell: AppCell,
     metrics_access: MetricsAccess,
-) -> Result<(), String> {
-    let entry = EntryNode {
-        app_cell: app_cell.clone(),
-        protocol: Protocol::Http,
-        shutdown: shutdown.clone(),
-    };
-    let calls = calls().route_layer(from_fn_with_state(entry, forward));
-    let authentication = Arc::new(Authentication::new(app_cell.clone(), acceptor.is_plain()));
-    let calls = calls.route_layer(from_fn_with_state(authentication, request::authenticate));
-    let calls = calls.route_layer(from_fn(super::failed_calls::log_http));
-    // Add tracing before the fallback, so that unknown paths do not become names of spans.
-    let calls = if tercet_telemetry::is_tracing() { calls.layer(from_fn(traced)) } else { calls };
-    let api_router = calls
-        .fallback(request::unknown_call)
-        .method_not_allowed_fallback(request::unknown_call)
-        .layer(from_fn_with_state(app_cell.clone(), request::check_address))
-        .with_state(app_cell.clone());
+) {
+    let api_router = api_router(&endpoint, &app_cell);
     let mut router = Router::new()
         .route("/healthz", get(async || "alive\n"))
         .route("/readyz", get(ready))
@@ -72,8 +58,34 @@ pub(crate) async fn serve(
     if is_local {
         router = router.layer(from_fn(refuse_cross_site));
     }
-    server::serve((listener, acceptor), limiter, router, shutdown).await;
-    Ok(())
+
+    server::serve(endpoint, router).await;
+}
+
+/// The calls of phones and merchants with their middleware. The layer that is added last runs first.
+fn api_router(endpoint: &Endpoint, app_cell: &AppCell) -> Router {
+    let entry = EntryNode {
+        app_cell: app_cell.clone(),
+        protocol: Protocol::Http,
+        shutdown: endpoint.shutdown.clone(),
+    };
+    let authentication =
+        Arc::new(Authentication::new(app_cell.clone(), endpoint.acceptor.is_plain()));
+
+    let mut calls = calls()
+        .route_layer(from_fn_with_state(entry, forward))
+        .route_layer(from_fn_with_state(authentication, request::authenticate))
+        .route_layer(from_fn(super::failed_calls::log_http));
+    // Add tracing before the fallback, so that unknown paths do not become names of spans.
+    if tercet_telemetry::is_tracing() {
+        calls = calls.layer(from_fn(traced));
+    }
+
+    calls
+        .fallback(request::unknown_call)
+        .method_not_allowed_fallback(request::unknown_call)
+        .layer(from_fn_with_state(app_cell.clone(), request::check_address))
+        .with_state(app_cell.clone())
 }
 
 async fn refuse_cross_site(request: Request, next: Next) -> Response {
@@ -90,6 +102,7 @@ async fn traced(request: Request, next: Next) -> Response {
     if path == "/api/events" {
         return next.run(request).await;
     }
+
     let name = format!("{} {path}", request.method());
     let span = tercet_proto::request_span!(
         traces::header(request.headers()),
@@ -104,7 +117,8 @@ async fn traced(request: Request, next: Next) -> Response {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ReadinessQuery {
-    /// The node must also serve this set itself. So a load balancer finds a set's nodes, also after a move.
+    /// If set, the node is ready only if it serves this set itself. So a load balancer finds the nodes
+    /// of a set, also after a move.
     set: Option<u16>,
 }
 
@@ -114,7 +128,9 @@ async fn ready(
     Query(query): Query<ReadinessQuery>,
     request: axum::http::request::Parts,
 ) -> (StatusCode, String) {
-    if let Some((app, peer)) = app_cell.get().zip(request.extensions.get()) {
+    if let Some(app) = app_cell.get()
+        && let Some(peer) = request.extensions.get()
+    {
         app.tls.identity.record_health_check(peer, &request.headers);
     }
 
@@ -129,6 +145,7 @@ async fn ready(
             app.not_ready_reasons()
         }
     };
+
     if reasons.is_empty() {
         return (StatusCode::OK, "ready\n".to_owned());
     }

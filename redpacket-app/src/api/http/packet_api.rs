@@ -8,7 +8,7 @@ use serde::Serialize;
 use tercet_proto::{child_span, traces};
 use tokio::time::Instant;
 
-use super::call::HttpCall;
+use super::call::{Admitted, HttpCall};
 use super::decode::{self, NewPacket, PhoneCommand, PhoneQuery};
 use super::json::{self, JsonReply, id_to_hex, list, object};
 use crate::api::fields::page_size;
@@ -21,10 +21,12 @@ use crate::set::Set;
 
 pub(super) async fn send(call: HttpCall) -> JsonReply {
     let packet: NewPacket = call.body()?;
-    let (_admitted, sender, set) =
+    let Admitted { _permit, user: sender, set } =
         call.admit_for(&packet.user, RequestClass::Send, &packet.order).await?;
+
     let send = set.pay.submit(packet.terms(sender)?, &packet.pay_password);
     let sent = traces::run(child_span!("pay.send"), send).await?;
+
     json::reply(object! {
         packet: id_to_hex(sent.packet.bits()),
         is_sent: sent.expires.is_some(),
@@ -34,16 +36,19 @@ pub(super) async fn send(call: HttpCall) -> JsonReply {
 
 pub(super) async fn order(call: HttpCall) -> JsonReply {
     let query: PhoneQuery = call.query()?;
-    let (_admitted, sender, set) = call.admit(&query.user, RequestClass::Money).await?;
+    let Admitted { _permit, user: sender, set } =
+        call.admit(&query.user, RequestClass::Money).await?;
     let order = OrderId::of_sender(sender, OrderId(decode::id(&query.order)?));
+
     json::reply(json::packet_order(packet_order::find(&set.shards, order, sender).await?))
 }
 
 pub(super) async fn grab(call: HttpCall) -> JsonReply {
     let command: PhoneCommand = call.body()?;
-    let (_admitted, user, set) =
+    let Admitted { _permit, user, set } =
         call.admit_for(&command.user, RequestClass::Grab, &command.packet).await?;
     let tap = Tap { packet: decode::packet(&command.packet)?, user };
+
     let (shares_left, claim, has_passphrase) =
         match traces::run(child_span!("packet.grab"), set.red_packet.grab(tap)).await? {
             Grabbed::Available { shares, needs_passphrase } => (shares, None, needs_passphrase),
@@ -54,10 +59,11 @@ pub(super) async fn grab(call: HttpCall) -> JsonReply {
 
 pub(super) async fn open(call: HttpCall) -> JsonReply {
     let command: PhoneCommand = call.body()?;
-    let (_admitted, user, set) =
+    let Admitted { _permit, user, set } =
         call.admit_for(&command.user, RequestClass::Open, &command.packet).await?;
     let tap = Tap { packet: decode::packet(&command.packet)?, user };
     let passphrase = decode::passphrase(&command.passphrase);
+
     let is_guess = passphrase.is_some();
     let guesses = &call.app.access.guesses;
     if is_guess {
@@ -68,28 +74,32 @@ pub(super) async fn open(call: HttpCall) -> JsonReply {
         // requests allow no additional guesses.
         guesses.count(user, Instant::now());
     }
+
     let opened =
         traces::run(child_span!("packet.open"), set.red_packet.open(tap, passphrase)).await;
     if is_guess && opened != Err(Refusal::WrongPassphrase.into()) {
         guesses.uncount(&user);
     }
+
     let opened = opened?;
     json::reply(object! { claim: json::own_claim(&opened.credit, Some(opened.status)) })
 }
 
 pub(super) async fn packet(call: HttpCall) -> JsonReply {
     let query: PhoneQuery = call.query()?;
-    let (_admitted, user, set) =
+    let Admitted { _permit, user, set } =
         call.admit_for(&query.user, RequestClass::Grab, &query.packet).await?;
     let tap = Tap { packet: decode::packet(&query.packet)?, user };
+
     let details = set.red_packet.packet_details(tap, query.opened.unwrap_or(true)).await?;
     json::reply(json::details(details, user))
 }
 
 pub(super) async fn sent(call: HttpCall) -> JsonReply {
     let query: PhoneQuery = call.query()?;
-    let (_admitted, user, set) = call.admit(&query.user, RequestClass::List).await?;
+    let Admitted { _permit, user, set } = call.admit(&query.user, RequestClass::List).await?;
     let request = page_request(&query)?;
+
     let page = lists::sent(&set.shards, user, request)?;
     json::reply(object! {
         packets: list(page.items, json::listed_packet),
@@ -100,8 +110,9 @@ pub(super) async fn sent(call: HttpCall) -> JsonReply {
 
 pub(super) async fn received(call: HttpCall) -> JsonReply {
     let query: PhoneQuery = call.query()?;
-    let (_admitted, user, set) = call.admit(&query.user, RequestClass::List).await?;
+    let Admitted { _permit, user, set } = call.admit(&query.user, RequestClass::List).await?;
     let request = page_request(&query)?;
+
     let page = lists::received(&set.shards, user, request)?;
     json::reply(object! {
         received: list(page.items, |received| json::received(received, user)),
@@ -145,6 +156,7 @@ fn years(
     if page.after.is_some() {
         return Ok(Vec::new());
     }
+
     let years = lists::years(&set.shards, user)?;
     let totals = years.iter().map(|(year, view)| totals_of(*year, view));
     Ok(totals.filter(|totals| totals.count > 0).collect())

@@ -46,6 +46,7 @@ pub(super) async fn authenticate(
     let requirement = requirement_of(parts.uri.path());
     let peer = parts.extensions.get::<PeerInfo>().cloned().unwrap_or_default();
     let caller = authentication.check(requirement, parts.uri.path(), &parts.headers, &peer)?;
+
     // The memory budget is keyed by the client's address and not by its certificate, because on
     // this port a certificate usually belongs to a proxy.
     let client = parts.extensions.get::<CheckedAddress>().map(|checked| checked.0);
@@ -54,9 +55,11 @@ pub(super) async fn authenticate(
     // Forwarding keeps a copy of some headers, and the reader does not charge a small body.
     let small_body_bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     let small_body_bytes = small_body_bytes.min(SMALL_BODY_BYTES);
+
     charge(&mut permit, 2 * head_bytes(&parts.uri, &parts.headers) + small_body_bytes)?;
     let body = BODIES.read(body, || budget.clone()).await.map_err(body_failure)?;
     charge(&mut permit, decoding_bytes(&body.bytes))?;
+
     let response = next.run(Request::from_parts(parts, body.bytes.into())).await;
     Ok(charge_whole_response(response, &budget).await?)
 }
@@ -73,12 +76,13 @@ fn body_failure(error: BodyError) -> Failure {
     }
 }
 
-/// Charges a response until it is read. Streams have their own limits. Errors: `Unknown` if there is
-/// no room, because the call has run.
+/// Charges a response until it is read. Streams have their own limits. Errors: `Unknown` if the
+/// budget is exhausted, because the call has already run.
 async fn charge_whole_response(response: Response, budget: &Budget) -> Result<Response, Failure> {
     if response.body().size_hint().exact().is_none() {
         return Ok(response);
     }
+
     let (parts, body) = response.into_parts();
     let bytes = axum::body::to_bytes(body, usize::MAX).await;
     let bytes = bytes.map_err(|error| Failure::Unknown(error.to_string()))?;
@@ -93,7 +97,7 @@ fn charge(permit: &mut BudgetPermit, bytes: usize) -> Result<(), Failure> {
 }
 
 /// An upper bound of the memory that `json` takes when it is decoded. An object allocates a node of
-/// a B-tree, and an item has room for its value in a list that may be half empty.
+/// a B-tree, and an item takes a slot in a list that may be half empty.
 fn decoding_bytes(json: &[u8]) -> usize {
     let bytes = json.iter().map(|byte| match byte {
         b'{' => 1024,

@@ -4,24 +4,21 @@
 
 use axum::Router;
 use hyper_util::rt::TokioIo;
-use tercet_net::{
-    Acceptor, ConnectionLimiter, HttpLimits, Incoming, ServerConnection, Shutdown, TcpListener,
-    serve_http_connection,
-};
+use tercet_net::{HttpLimits, Incoming, ServerConnection, Shutdown, serve_http_connection};
 
+use crate::api::Endpoint;
 use crate::limits::{HTTP_CONNECTION_TIMEOUTS, HTTP_HEADER_TIMEOUT, MAX_HTTP_HEADER_BYTES};
 
 /// Accepts and serves connections until the shutdown. Each request has the [`Shutdown`] and its
 /// client's [`tercet_net::PeerInfo`] as extensions.
-pub(super) async fn serve(
-    (listener, acceptor): (TcpListener, Acceptor),
-    limiter: ConnectionLimiter,
-    router: Router,
-    shutdown: Shutdown,
-) {
+pub(super) async fn serve(endpoint: Endpoint, router: Router) {
+    let Endpoint { listener, acceptor, limiter, shutdown } = endpoint;
     let incoming = Incoming::new(listener, acceptor, limiter, HTTP_CONNECTION_TIMEOUTS);
-    let serve = |connection| serve_connection(connection, router.clone(), shutdown.clone());
-    incoming.serve_each(&shutdown, serve).await;
+    incoming
+        .serve_each(&shutdown, |connection| {
+            serve_connection(connection, router.clone(), shutdown.clone())
+        })
+        .await;
 }
 
 /// At the shutdown, a request in flight is still answered.
@@ -32,6 +29,7 @@ async fn serve_connection(connection: ServerConnection, router: Router, shutdown
         request.extensions_mut().insert(shutdown.clone());
         tercet_net::route(&router, request)
     };
+
     let limits =
         HttpLimits { header_timeout: HTTP_HEADER_TIMEOUT, max_header_bytes: MAX_HTTP_HEADER_BYTES };
     serve_http_connection(TokioIo::new(connection), respond, limits, &shutdown).await;
@@ -41,7 +39,7 @@ async fn serve_connection(connection: ServerConnection, router: Router, shutdown
 mod tests {
     use axum::Extension;
     use axum::routing::get;
-    use tercet_net::{PeerInfo, Protocol};
+    use tercet_net::{Acceptor, ConnectionLimiter, PeerInfo, Protocol};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpStream;
     use tokio::time::timeout;
@@ -69,7 +67,8 @@ mod tests {
         let address = listener.local_addr().expect("the listener is bound");
         let acceptor = Acceptor::new("http", None, Protocol::Http, true);
         let limiter = ConnectionLimiter::new(2, 0);
-        tokio::spawn(serve((listener, acceptor), limiter, router, Shutdown::default()));
+        let endpoint = Endpoint { listener, acceptor, limiter, shutdown: Shutdown::default() };
+        tokio::spawn(serve(endpoint, router));
 
         let scenario = async {
             let mut authenticated = TcpStream::connect(address).await.expect("connect");

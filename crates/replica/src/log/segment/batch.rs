@@ -12,7 +12,7 @@ use tercet_machine::ShardId;
 
 use super::disk::damaged;
 use super::index::SegmentIndex;
-use super::record::{ALIGNMENT, LogChange, RECORD_HEADER_BYTES, RecordHeader};
+use super::record::{ALIGNMENT, EncodedRecord, LogChange, RECORD_HEADER_BYTES, RecordHeader};
 use crate::codec::CHECKSUM_BYTES;
 use crate::log::engine::{LogOp, purged_id};
 
@@ -52,22 +52,25 @@ pub(super) struct EncodedBatch {
 impl RecordBatch {
     /// A batch at `offset` of a segment with `salt`.
     pub(super) fn new(salt: u64, offset: u64) -> Self {
-        let (parts, small_parts) = (Vec::new(), BytesMut::new());
-        Self { salt, offset, parts, small_parts, changes: Vec::new() }
+        Self { salt, offset, parts: Vec::new(), small_parts: BytesMut::new(), changes: Vec::new() }
     }
 
     /// Adds a record. Fails if the segment would reach 4 GiB.
     pub(super) fn add(&mut self, shard: ShardId, op: &LogOp) -> io::Result<()> {
-        let too_large = |_| io::Error::other("a segment or record reaches 4 GiB");
-        let (change, kind, frame) = LogChange::encode(op);
-        let offset = u32::try_from(self.offset).map_err(too_large)?;
-        let frame_bytes = u32::try_from(frame.len()).map_err(too_large)?;
+        let EncodedRecord { change, kind, frame } = LogChange::encode(op);
+        let (Ok(offset), Ok(frame_bytes)) =
+            (u32::try_from(self.offset), u32::try_from(frame.len()))
+        else {
+            return Err(io::Error::other("a segment or record reaches 4 GiB"));
+        };
         let checksum = frame.head.get(..CHECKSUM_BYTES);
         let checksum = checksum.ok_or_else(|| io::Error::other("a frame has no checksum"))?;
+
         let is_first = self.changes.is_empty();
         let header = RecordHeader { kind, is_first, shard, frame_bytes };
         self.small_parts.put_slice(&header.to_bytes(self.salt, offset, checksum));
         self.small_parts.put_slice(&frame.head);
+
         let padding = header.record_bytes() - RECORD_HEADER_BYTES - frame.len();
         if frame.payload.len() <= MAX_COPIED_BYTES {
             self.small_parts.put_slice(&frame.payload);
@@ -76,6 +79,7 @@ impl RecordBatch {
             self.parts.push(frame.payload);
         }
         self.small_parts.put_slice(&[0; ALIGNMENT][..padding]);
+
         self.offset += header.record_bytes() as u64;
         self.changes.push(RecordedChange { shard, change, offset });
         Ok(())

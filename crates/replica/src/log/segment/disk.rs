@@ -1,5 +1,5 @@
-//! The files of the log: creates, seals and deletes segments. To seal a
-//! segment means to append its footer, after which the file is not written any more.
+//! The files of the log: creates, seals and deletes segments. To seal a segment means to append its
+//! footer, after which the file is not written any more.
 //!
 //! ```text
 //!  segment-00000000000000000007   a sealed segment
@@ -38,7 +38,8 @@ pub(super) struct Segment {
     /// were written before, so the writer need not fill them with zeros.
     pub recycled_bytes: u64,
     pub file: Box<dyn OpenFile>,
-    /// The scrub has found damage that a start would meet. If the segment is the newest, the writer seals it.
+    /// The scrub has found damage that would fail the next start. If the segment is the newest, the writer
+    /// seals it.
     pub is_damaged: AtomicBool,
     path: PathBuf,
 }
@@ -56,8 +57,8 @@ impl Segment {
         static PAGE: [u8; 4096] = [0; 4096];
         for offset in range.clone().step_by(PAGE.len()) {
             let remaining_bytes = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
-            self.file
-                .write(offset, &[Bytes::from_static(&PAGE[..remaining_bytes.min(PAGE.len())])])?;
+            let zeros = Bytes::from_static(&PAGE[..remaining_bytes.min(PAGE.len())]);
+            self.file.write(offset, &[zeros])?;
         }
         Ok(())
     }
@@ -69,6 +70,7 @@ impl Segment {
         let tail = self.read(tail, TAIL_BYTES)?;
         let Some(offset) = footer::offset_from_tail(&tail, file_bytes) else { return Ok(None) };
         let offset = u64::from(offset);
+
         let bytes = usize::try_from(file_bytes - offset).map_err(io::Error::other)?;
         // An invalid footer can be that of an earlier segment in the same file.
         let shards = footer::decode(&self.read(offset, bytes)?, self.header).ok();
@@ -146,6 +148,7 @@ impl LogDir {
                 _ => return Err(damaged(format!("unknown file in the log's directory: {name}"))),
             }
         }
+
         numbers.sort_unstable();
         match numbers.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
             Some(pair) => Err(damaged(format!("segment {} of the log is missing", pair[0] + 1))),
@@ -161,11 +164,14 @@ impl LogDir {
         let mut segment =
             Segment { header, base, recycled_bytes: 0, path, file, is_damaged: false.into() };
         segment.header = segment.read_header()?;
-        if segment.header.number == number {
-            return Ok(segment);
-        }
+
         let found = segment.header.number;
-        Err(damaged(format!("the file of segment {number} has the header of segment {found}")))
+        if found != number {
+            return Err(damaged(format!(
+                "the file of segment {number} has the header of segment {found}"
+            )));
+        }
+        Ok(segment)
     }
 
     /// Creates a segment with its first records, synced. Uses a spare file, if there is one.
@@ -237,8 +243,10 @@ impl LogDir {
             file: output.file,
             is_damaged: false.into(),
         };
+
         segment.file.write(0, &[header.to_header_bytes()])?;
         self.write_footer(&segment, end, shards)?;
+
         self.files.rename(&output.path, &segment.path)?;
         self.files.sync_dir(&self.path)?;
         Ok(segment)
@@ -250,10 +258,11 @@ impl LogDir {
     }
 
     /// Deletes the spare files if the volume is short of space.
-    pub(super) fn release_spares_if_short(&self) -> io::Result<()> {
+    pub(super) fn delete_spares_if_short(&self) -> io::Result<()> {
         if !self.volume.space().is_short() {
             return Ok(());
         }
+
         self.spare_paths()
             .filter(|path| self.files.exists(path))
             .try_for_each(|path| self.files.remove(&path))
@@ -280,6 +289,7 @@ impl LogDir {
         // Only files of about the usual size are reused. The last segment before a shutdown can be
         // much shorter, and a segment that `gc` wrote much longer.
         let usable_bytes = self.segment_bytes..2 * self.segment_bytes;
+
         match (Arc::into_inner(segment), spare) {
             (Some(owned), Some(spare)) if usable_bytes.contains(&owned.file.bytes()?) => {
                 self.files.rename(&path, &spare)?;

@@ -7,7 +7,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::{Sender, channel};
+use std::sync::mpsc::{SendError, Sender, channel};
 use std::thread;
 
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use tercet_machine::ShardId;
 
 use super::disk::{LogDir, damaged};
 use super::footer::ShardMetadata;
-use super::index::{EntryPosition, EntryRun, SegmentIndex, ShardEntries};
+use super::index::{EntryPosition, EntryRun, SegmentIndex};
 use super::record::{RECORD_HEADER_BYTES, RecordKind};
 use super::scan::BlockReader;
 use super::scrub::scrub_step;
@@ -24,11 +24,12 @@ use super::writer::{LogWriter, log_position};
 use crate::codec;
 use crate::log::cache::CacheBudget;
 use crate::log::engine::{
-    BodyLocation, LogEngine, LogJob, LogScrubStep, ScrubPosition, ShardLogState,
+    BodyLocation, LogEngine, LogJob, LogScrubStep, ScrubPosition, ShardLogState, writer_stopped,
 };
 use crate::log::file_system::OsFileSystem;
 use crate::log::fsync_stats::FsyncHistogram;
 use crate::log::read_buffer::{BodyRange, ReadBuffer};
+use crate::raft_types::LogId;
 use crate::volume::Volume;
 
 /// The log of a process.
@@ -94,7 +95,7 @@ impl SegmentLog {
         )
     }
 
-    /// The oldest segment. Holding the result has the same effect as a read in progress.
+    /// The oldest segment. Keeping the result has the same effect as a read in progress.
     #[cfg(test)]
     pub(super) fn oldest_segment(&self) -> Arc<super::disk::Segment> {
         let index = self.index.read();
@@ -107,16 +108,28 @@ impl SegmentLog {
     fn find_run(&self, shard: ShardId, index: u64, to: u64) -> io::Result<Option<EntryRun>> {
         let segments = self.index.read();
         let Some(entries) = segments.shards.get(&shard) else { return Ok(None) };
-        match entries.run(index) {
-            Some(run) => Ok(Some(run.slice(index, to))),
-            None if entries
-                .runs
-                .iter()
-                .any(|run| run.first_index > index && run.first_index < to) =>
-            {
-                Err(io::Error::other(format!("shard {}: entry {index} is missing", shard.0)))
-            }
-            None => Ok(None),
+        if let Some(run) = entries.run(index) {
+            return Ok(Some(run.slice(index, to)));
+        }
+
+        let has_later =
+            entries.runs.iter().any(|run| run.first_index > index && run.first_index < to);
+        if has_later {
+            return Err(io::Error::other(format!("shard {}: entry {index} is missing", shard.0)));
+        }
+        Ok(None)
+    }
+
+    /// Reads the id of entry `index` from the disk. Fails if the entry is missing or damaged.
+    fn read_log_id(&self, shard: ShardId, index: u64) -> io::Result<LogId> {
+        let frames = self.read(shard, index, index + 1, usize::MAX)?;
+        let Some(frame) = frames.first() else {
+            return Err(damaged(format!("shard {}: entry {index}: missing", shard.0)));
+        };
+
+        match codec::read_entry(frame) {
+            Ok(entry) => Ok(entry.log_id),
+            Err(error) => Err(damaged(format!("shard {}: entry {index}: {error}", shard.0))),
         }
     }
 }
@@ -124,24 +137,29 @@ impl SegmentLog {
 impl LogEngine for SegmentLog {
     fn submit(&self, job: LogJob) {
         let rejected = match &self.jobs {
-            Some(jobs) => jobs.send(job).err().map(|error| error.0),
+            Some(jobs) => jobs.send(job).err().map(|SendError(job)| job),
             None => Some(job),
         };
+
         if let Some(done) = rejected.and_then(|job| job.done) {
-            done(Err(io::Error::other("the log's writer has stopped")));
+            done(Err(writer_stopped()));
         }
     }
 
     fn read(&self, shard: ShardId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>> {
-        let (mut frames, mut bytes, mut next) = (Vec::new(), 0, from);
+        let mut frames = Vec::new();
+        let mut bytes = 0;
+        let mut next = from;
+
         while next < to {
             let Some(run) = self.find_run(shard, next, to)? else { break };
             let end = self.index.read().synced_end_of(&run.segment);
             let mut blocks = BlockReader::up_to(&run.segment, end)?;
+
             for offset in &run.offsets {
                 let record = blocks.record(*offset)?;
                 let frame = record.filter(|(header, _)| {
-                    (header.kind, header.shard) == (RecordKind::Entry, shard)
+                    header.kind == RecordKind::Entry && header.shard == shard
                 });
                 let Some((_, frame)) = frame else {
                     if !frames.is_empty() {
@@ -150,6 +168,7 @@ impl LogEngine for SegmentLog {
                     let what = format!("the record of entry {next} of shard {}", shard.0);
                     return Err(run.segment.damaged(what));
                 };
+
                 bytes += frame.len();
                 if bytes > max_bytes && !frames.is_empty() {
                     return Ok(frames);
@@ -171,6 +190,7 @@ impl LogEngine for SegmentLog {
         let Some(EntryPosition { segment, offset, synced_end }) = position else {
             return Ok(None);
         };
+
         let payload_offset =
             u64::from(offset) + (RECORD_HEADER_BYTES + codec::FRAME_HEADER_BYTES) as u64;
         let body_offset = payload_offset + u64::from(location.offset);
@@ -188,12 +208,10 @@ impl LogEngine for SegmentLog {
             let Some(entries) = index.shards.get(&shard) else {
                 return Ok(ShardLogState::default());
             };
-            (
-                entries.metadata,
-                entries.runs.front().map(|run| run.first_index),
-                entries.next_index(),
-            )
+            let first = entries.runs.front().map(|run| run.first_index);
+            (entries.metadata, first, entries.next_index())
         };
+
         let purged = metadata.purged.as_ref().map(|id| id.index);
         if let (Some(first), Some(purged)) = (first, purged)
             && first != purged + 1
@@ -201,15 +219,9 @@ impl LogEngine for SegmentLog {
             let shard = shard.0;
             return Err(damaged(format!("shard {shard}: the log has a gap before entry {first}")));
         }
+
         let last = match (first, next) {
-            (Some(_), Some(next)) => {
-                let invalid = |error: &dyn std::fmt::Display| {
-                    damaged(format!("shard {}: entry {}: {error}", shard.0, next - 1))
-                };
-                let frames = self.read(shard, next - 1, next, usize::MAX)?;
-                let frame = frames.first().ok_or_else(|| invalid(&"missing"))?;
-                Some(codec::read_entry(frame).map_err(|error| invalid(&error))?.log_id)
-            }
+            (Some(_), Some(next)) => Some(self.read_log_id(shard, next - 1)?),
             _ => metadata.purged,
         };
         let ShardMetadata { vote, committed, purged, cleared } = metadata;
@@ -217,11 +229,10 @@ impl LogEngine for SegmentLog {
     }
 
     fn is_blank(&self) -> bool {
-        let is_blank = |entries: &ShardEntries| {
+        self.index.read().shards.values().all(|entries| {
             let metadata = &entries.metadata;
             entries.runs.is_empty() && metadata.vote.is_none() && metadata.purged.is_none()
-        };
-        self.index.read().shards.values().all(is_blank)
+        })
     }
 
     fn first_within(&self, shard: ShardId, bytes: u64) -> Option<u64> {

@@ -91,9 +91,12 @@ pub(super) fn with_tail(shards: &[u8], header: SegmentHeader, offset: u32) -> By
 /// Returns `None` if they are not the tail of a footer.
 pub(super) fn offset_from_tail(tail: &Bytes, file_bytes: u64) -> Option<u32> {
     let mut input = Reader::new(tail.clone());
-    let (offset, list_bytes, magic) = (input.u32().ok()?, input.u32().ok()?, input.u32().ok()?);
+    let offset = input.u32().ok()?;
+    let list_bytes = input.u32().ok()?;
+    let magic = input.u32().ok()?;
+
     let end = u64::from(offset) + u64::from(list_bytes) + TAIL_BYTES as u64;
-    (magic == FOOTER_MAGIC && end == file_bytes).then_some(offset)
+    if magic == FOOTER_MAGIC && end == file_bytes { Some(offset) } else { None }
 }
 
 /// Decodes a footer, from its offset to the end of the file.
@@ -105,6 +108,7 @@ pub(super) fn decode(
     if Reader::new(bytes.slice(covered..)).u32()? != checksum(&bytes[..covered], header) {
         return Err(DecodeError::Invalid("checksum of a footer"));
     }
+
     let list_bytes = bytes.len().checked_sub(TAIL_BYTES).ok_or(DecodeError::Short)?;
     Vec::from_bytes(&bytes.slice(..list_bytes))
 }

@@ -43,21 +43,32 @@ pub(super) struct SegmentGc {
     copies: BTreeMap<ShardId, ShardFooter>,
 }
 
+/// The sealed segment that a garbage collection has produced.
+pub(super) struct CopiedSegment {
+    pub segment: Segment,
+    pub footer: Vec<ShardFooter>,
+    /// The offset at which its records end.
+    pub end: u64,
+}
+
 impl SegmentGc {
     /// Begins a copy in an empty file.
     pub(super) fn new(output: Segment, index: &SegmentIndex, shards: &[ShardId]) -> Self {
-        let copy = |shard: &ShardId| {
-            let first_index = index.shards.get(shard)?.runs.front()?.first_index;
+        let mut copies = BTreeMap::new();
+        for shard in shards {
+            let Some(entries) = index.shards.get(shard) else { continue };
+            let Some(first_run) = entries.runs.front() else { continue };
+
             let footer = ShardFooter {
                 shard: *shard,
                 truncated_from: 0,
-                first_index,
+                first_index: first_run.first_index,
                 offsets: Vec::new(),
                 metadata: ShardMetadata::default(),
             };
-            Some((*shard, footer))
-        };
-        let copies = shards.iter().filter_map(copy).collect();
+            copies.insert(*shard, footer);
+        }
+
         Self { output, end: SEGMENT_HEADER_BYTES as u64, copies }
     }
 
@@ -80,9 +91,11 @@ impl SegmentGc {
                 entry_index += 1;
             }
         }
+
         let EncodedBatch { parts, changes, end } = batch.finish();
         u32::try_from(end).map_err(|_| io::Error::other("a segment reaches 4 GiB"))?;
         self.output.file.write(self.end, &parts)?;
+
         for RecordedChange { shard, offset, .. } in changes {
             if let Some(copy) = self.copies.get_mut(&shard) {
                 copy.offsets.push(offset);
@@ -106,20 +119,21 @@ impl SegmentGc {
             .all(|(shard, copy)| index.next_index(*shard) == Some(next_index_to_copy(copy)))
     }
 
-    /// Turns the copy into segment `number`. Returns it with its footer and the end of its records.
+    /// Turns the copy into segment `number`.
     pub(super) fn finish(
         self,
         dir: &LogDir,
         index: &SegmentIndex,
         number: u64,
-    ) -> io::Result<(Segment, Vec<ShardFooter>, u64)> {
+    ) -> io::Result<CopiedSegment> {
         let Self { output, end, mut copies } = self;
         let footer = index.shards.iter().filter_map(|(shard, entries)| {
             Some(ShardFooter { metadata: entries.metadata, ..copies.remove(shard)? })
         });
         let footer: Vec<ShardFooter> = footer.collect();
+
         let segment = dir.add_gc_output(output, number, index.end, end, &footer)?;
-        Ok((segment, footer, end))
+        Ok(CopiedSegment { segment, footer, end })
     }
 }
 
@@ -133,15 +147,17 @@ fn read_frame(segment: &Segment, offset: u32, shard: ShardId) -> io::Result<Byte
     let offset_u64 = u64::from(offset);
     let prefix = segment.read(offset_u64, RECORD_PREFIX_BYTES)?;
     let header = RecordHeader::read(&prefix, segment.header.salt, offset)
-        .filter(|header| (header.kind, header.shard) == (RecordKind::Entry, shard))
+        .filter(|header| header.kind == RecordKind::Entry && header.shard == shard)
         .ok_or_else(|| segment.damaged("the header of a record is invalid"))?;
+
     let frame_offset = offset_u64 + RECORD_HEADER_BYTES as u64;
-    let read = || segment.read(frame_offset, header.frame_bytes as usize);
-    let frame = read()?;
+    let frame_bytes = header.frame_bytes as usize;
+    let frame = segment.read(frame_offset, frame_bytes)?;
     if codec::verify_checksum(&frame).is_ok() {
         return Ok(frame);
     }
+
     // The damage may be only in the page cache, so the frame is read again from the disk.
     segment.file.drop_cache(0, None);
-    read()
+    segment.read(frame_offset, frame_bytes)
 }

@@ -38,12 +38,14 @@ impl EntryRun {
 
     /// The entries `from..to` of this run.
     pub(super) fn slice(&self, from: u64, to: u64) -> Self {
-        let position_of = |index: u64| {
-            usize::try_from(index.saturating_sub(self.first_index)).unwrap_or(usize::MAX)
-        };
-        let end = position_of(to).min(self.offsets.len());
-        let offsets = self.offsets.get(position_of(from)..end).unwrap_or_default().to_vec();
+        let end = self.position_of(to).min(self.offsets.len());
+        let offsets = self.offsets.get(self.position_of(from)..end).unwrap_or_default().to_vec();
         Self { segment: Arc::clone(&self.segment), first_index: from, offsets }
+    }
+
+    /// The position of an entry in `offsets`, or 0 if it comes before this run.
+    fn position_of(&self, index: u64) -> usize {
+        usize::try_from(index.saturating_sub(self.first_index)).unwrap_or(usize::MAX)
     }
 }
 
@@ -66,8 +68,10 @@ impl ShardEntries {
     /// The index that the next entry must have. `None` allows any index, because the shard's log is
     /// empty.
     pub(super) fn next_index(&self) -> Option<u64> {
-        let end = self.runs.back().map(EntryRun::end);
-        end.or_else(|| self.metadata.purged.as_ref().map(|id| id.index.saturating_add(1)))
+        match self.runs.back() {
+            Some(run) => Some(run.end()),
+            None => self.metadata.purged.as_ref().map(|id| id.index.saturating_add(1)),
+        }
     }
 
     /// The run with entry `index`.
@@ -91,6 +95,7 @@ impl ShardEntries {
         while self.runs.back().is_some_and(|run| run.first_index >= from) {
             self.runs.pop_back();
         }
+
         if let Some(run) = self.runs.back_mut() {
             let kept = usize::try_from(from - run.first_index).unwrap_or(usize::MAX);
             run.offsets.truncate(kept);
@@ -101,7 +106,10 @@ impl ShardEntries {
         while self.runs.front().is_some_and(|run| run.end() <= upto.saturating_add(1)) {
             self.runs.pop_front();
         }
-        if let Some(run) = self.runs.front_mut().filter(|run| run.first_index <= upto) {
+
+        if let Some(run) = self.runs.front_mut()
+            && run.first_index <= upto
+        {
             let purged = usize::try_from(upto + 1 - run.first_index).unwrap_or(usize::MAX);
             run.offsets.drain(..purged.min(run.offsets.len()));
             run.first_index = upto + 1;
@@ -151,7 +159,7 @@ impl SegmentIndex {
     /// last one.
     ///
     /// A gap between the last purged entry and the first entry is allowed here, because a later
-    /// record may hold the purge that deleted the entries in between. That gap is checked after the
+    /// record may contain the purge that deleted the entries in between. That gap is checked after the
     /// whole log was read.
     pub(super) fn apply(
         &mut self,
@@ -197,17 +205,20 @@ impl SegmentIndex {
     pub(super) fn synced_end_of(&self, segment: &Segment) -> u64 {
         let number = segment.header.number;
         let next_segment = self.segments.partition_point(|other| other.header.number <= number);
-        self.segments.get(next_segment).map_or(self.end, |next_segment| next_segment.base)
-            - segment.base
+        let end =
+            self.segments.get(next_segment).map_or(self.end, |next_segment| next_segment.base);
+        end - segment.base
     }
 
     /// The footer of the newest segment.
     pub(super) fn footer(&self) -> Vec<ShardFooter> {
         let newest = self.segments.back();
-        let is_newest =
-            |run: &&EntryRun| newest.is_some_and(|segment| Arc::ptr_eq(&run.segment, segment));
-        let footer = |(shard, entries): (&ShardId, &ShardEntries)| {
-            let run = entries.runs.back().filter(is_newest);
+
+        let footers = self.shards.iter().map(|(shard, entries)| {
+            let run = entries
+                .runs
+                .back()
+                .filter(|run| newest.is_some_and(|segment| Arc::ptr_eq(&run.segment, segment)));
             ShardFooter {
                 shard: *shard,
                 truncated_from: self.truncations.get(shard).copied().unwrap_or(NOT_TRUNCATED),
@@ -215,8 +226,8 @@ impl SegmentIndex {
                 offsets: run.map_or_else(Vec::new, |run| run.offsets.clone()),
                 metadata: entries.metadata,
             }
-        };
-        self.shards.iter().map(footer).collect()
+        });
+        footers.collect()
     }
 
     /// Adds a sealed segment with its footer. Fails if its entries do not follow the last ones.
@@ -227,6 +238,7 @@ impl SegmentIndex {
     ) -> io::Result<()> {
         let segment = Arc::new(segment);
         self.begin_segment(Arc::clone(&segment));
+
         for ShardFooter { shard, truncated_from, first_index, offsets, metadata } in footer {
             let entries = self.shards.entry(shard).or_default();
             entries.metadata = metadata;
@@ -234,6 +246,7 @@ impl SegmentIndex {
             if let Some(purged) = &metadata.purged {
                 entries.purge(purged.index);
             }
+
             if offsets.is_empty() {
                 continue;
             }
@@ -252,28 +265,33 @@ impl SegmentIndex {
     /// Removes the oldest segment, unless a shard needs it or it is the newest one.
     pub(super) fn pop_unneeded(&mut self) -> Option<Arc<Segment>> {
         let oldest = self.segments.front()?;
-        let needs_oldest = |entries: &ShardEntries| {
-            entries.runs.iter().any(|run| Arc::ptr_eq(&run.segment, oldest))
-        };
-        if self.segments.len() == 1 || self.shards.values().any(needs_oldest) {
-            None
-        } else {
-            self.segments.pop_front()
+        if self.segments.len() == 1 {
+            return None;
         }
+
+        let mut runs = self.shards.values().flat_map(|entries| &entries.runs);
+        if runs.any(|run| Arc::ptr_eq(&run.segment, oldest)) {
+            return None;
+        }
+        self.segments.pop_front()
     }
 
     /// Finds shards for garbage collection. It takes shards in the order of their oldest entries,
     /// until they pin at least `min_bytes` of the log and need at most half of those bytes. Returns
     /// `None` if that point is never reached.
     pub(super) fn find_pinning_shards(&self, min_bytes: u64) -> Option<PinningShards> {
-        let first_base = |(shard, entries): (&ShardId, &ShardEntries)| {
-            Some((entries.runs.front()?.segment.base, *shard))
-        };
-        let mut shards: Vec<(u64, ShardId)> = self.shards.iter().filter_map(first_base).collect();
+        // Each shard with the position of its oldest segment, oldest first.
+        let shards = self
+            .shards
+            .iter()
+            .filter_map(|(shard, entries)| Some((entries.runs.front()?.segment.base, *shard)));
+        let mut shards: Vec<(u64, ShardId)> = shards.collect();
         shards.sort_unstable();
-        let oldest_base = shards.first()?.0;
-        // `needed_segments` maps the number of a segment to its size.
-        let (mut pinning_shards, mut needed_segments) = (Vec::new(), BTreeMap::<u64, u64>::new());
+        let (oldest_base, _) = *shards.first()?;
+
+        let mut pinning_shards = Vec::new();
+        // The size of each segment with entries of these shards, by its number.
+        let mut needed_segments = BTreeMap::<u64, u64>::new();
         let old_shards = shards.iter().take_while(|(base, _)| self.end - base >= min_bytes);
         for (position, (_, shard)) in old_shards.enumerate() {
             pinning_shards.push(*shard);
@@ -281,9 +299,10 @@ impl SegmentIndex {
             needed_segments.extend(
                 runs.map(|run| (run.segment.header.number, self.synced_end_of(&run.segment))),
             );
+
             let needed_bytes: u64 = needed_segments.values().sum();
-            let pinned_bytes =
-                shards.get(position + 1).map_or(self.end, |(base, _)| *base) - oldest_base;
+            let next_base = shards.get(position + 1).map_or(self.end, |(base, _)| *base);
+            let pinned_bytes = next_base - oldest_base;
             if pinned_bytes >= min_bytes && needed_bytes <= pinned_bytes / 2 {
                 return Some(PinningShards { shards: pinning_shards, needed_bytes, pinned_bytes });
             }
@@ -298,6 +317,7 @@ impl SegmentIndex {
         let position = runs.partition_point(|run| {
             run.offsets.last().is_none_or(|last| run.segment.base + u64::from(*last) < from)
         });
+
         let run = runs.get(position)?;
         let skipped =
             run.offsets.partition_point(|offset| run.segment.base + u64::from(*offset) < from);

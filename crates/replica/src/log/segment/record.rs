@@ -1,4 +1,4 @@
-//! The binary format of the log's files (segments) and their records. A record holds one change to
+//! The binary format of the log's files (segments) and their records. A record contains one change to
 //! the log of one shard. Golden tests fix the bytes.
 //!
 //! ```text
@@ -65,6 +65,7 @@ impl SegmentHeader {
         if input.array()? != MAGIC || input.u32()? != VERSION {
             return Err(DecodeError::Invalid("header of a segment"));
         }
+
         let header = Self::decode(&mut input)?;
         if input.u32()? != crc32fast::hash(&bytes[..SEGMENT_HEADER_BYTES - CHECKSUM_BYTES]) {
             return Err(DecodeError::Invalid("checksum of a segment's header"));
@@ -114,6 +115,7 @@ impl RecordHeader {
         header[3] = u8::from(self.is_first);
         header[4..8].copy_from_slice(&self.shard.0.to_be_bytes());
         header[8..12].copy_from_slice(&self.frame_bytes.to_be_bytes());
+
         let checksum = header_checksum(&header[..12], salt, offset, frame_checksum);
         header[12..].copy_from_slice(&checksum.to_be_bytes());
         header
@@ -125,25 +127,32 @@ impl RecordHeader {
         if prefix.len() < RECORD_PREFIX_BYTES || prefix[..2] != RECORD_MAGIC {
             return None;
         }
-        let u32_at = |from: usize| {
-            u32::from_be_bytes([prefix[from], prefix[from + 1], prefix[from + 2], prefix[from + 3]])
-        };
-        if u32_at(12) != header_checksum(&prefix[..12], salt, offset, &prefix[16..20]) {
+        if u32_at(prefix, 12) != header_checksum(&prefix[..12], salt, offset, &prefix[16..20]) {
             return None;
         }
-        let header = Self {
+
+        let frame_bytes = u32_at(prefix, 8);
+        if (frame_bytes as usize) < CHECKSUM_BYTES {
+            return None;
+        }
+
+        Some(Self {
             kind: RecordKind::from_tag(prefix[2])?,
             is_first: prefix[3] == 1,
-            shard: ShardId(u32_at(4)),
-            frame_bytes: u32_at(8),
-        };
-        (header.frame_bytes as usize >= CHECKSUM_BYTES).then_some(header)
+            shard: ShardId(u32_at(prefix, 4)),
+            frame_bytes,
+        })
     }
 
     /// The size of the whole record with its padding.
     pub(super) const fn record_bytes(&self) -> usize {
         (RECORD_HEADER_BYTES + self.frame_bytes as usize).next_multiple_of(ALIGNMENT)
     }
+}
+
+/// The big-endian number at this offset.
+fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    u32::from_be_bytes([bytes[offset], bytes[offset + 1], bytes[offset + 2], bytes[offset + 3]])
 }
 
 fn header_checksum(header: &[u8], salt: u64, offset: u32, frame_checksum: &[u8]) -> u32 {
@@ -166,13 +175,21 @@ pub(super) enum LogChange {
     Cleared(LogId),
 }
 
+/// An operation, encoded for its record.
+pub(super) struct EncodedRecord {
+    /// The change that the operation makes.
+    pub change: LogChange,
+    pub kind: RecordKind,
+    pub frame: Frame,
+}
+
 impl LogChange {
-    /// Returns the change that an operation makes, and the kind and the frame of its record.
-    pub(super) fn encode(op: &LogOp) -> (Self, RecordKind, Frame) {
+    pub(super) fn encode(op: &LogOp) -> EncodedRecord {
         let mut body = Writer::default();
         let (change, kind) = match op {
             LogOp::Append { index, frame } => {
-                return (Self::Entry { index: *index }, RecordKind::Entry, frame.clone());
+                let change = Self::Entry { index: *index };
+                return EncodedRecord { change, kind: RecordKind::Entry, frame: frame.clone() };
             }
             LogOp::Vote(vote) => {
                 codec::write_vote(&mut body, vote);
@@ -195,7 +212,8 @@ impl LogChange {
                 (Self::Cleared(*id), RecordKind::Cleared)
             }
         };
-        (change, kind, Frame::small(&body.finish()))
+
+        EncodedRecord { change, kind, frame: Frame::small(&body.finish()) }
     }
 
     /// Decodes a frame and checks its checksum.
@@ -233,7 +251,7 @@ mod tests {
     }
 
     fn record(op: &LogOp, is_first: bool) -> Vec<u8> {
-        let (_, kind, frame) = LogChange::encode(op);
+        let EncodedRecord { kind, frame, .. } = LogChange::encode(op);
         let frame = frame.join();
         let frame_bytes = u32::try_from(frame.len()).expect("short");
         let header = RecordHeader { kind, is_first, shard: ShardId(7), frame_bytes };
@@ -313,7 +331,7 @@ mod tests {
             );
             let end = RECORD_HEADER_BYTES + header.frame_bytes as usize;
             let frame = Bytes::copy_from_slice(&bytes[RECORD_HEADER_BYTES..end]);
-            assert_eq!(LogChange::decode(header.kind, &frame), Ok(LogChange::encode(&op).0));
+            assert_eq!(LogChange::decode(header.kind, &frame), Ok(LogChange::encode(&op).change));
         }
     }
 

@@ -51,12 +51,15 @@ impl<'a> BlockReader<'a> {
         if offset >= end {
             return Ok(Bytes::new());
         }
+
         let block_end = self.block_offset + self.block.len() as u64;
         if offset < self.block_offset || end > block_end {
             let new_end = end.max(offset.saturating_add(BLOCK_BYTES as u64)).min(self.file_bytes);
             let bytes = usize::try_from(new_end - offset).map_err(io::Error::other)?;
-            (self.block, self.block_offset) = (self.segment.read(offset, bytes)?, offset);
+            self.block = self.segment.read(offset, bytes)?;
+            self.block_offset = offset;
         }
+
         let from = usize::try_from(offset - self.block_offset).map_err(io::Error::other)?;
         let to = usize::try_from(end - self.block_offset).map_err(io::Error::other)?;
         Ok(self.block.slice(from..to))
@@ -69,9 +72,13 @@ impl<'a> BlockReader<'a> {
         let prefix = self.read(offset_u64, RECORD_PREFIX_BYTES)?;
         let salt = self.segment.header.salt;
         let Some(header) = RecordHeader::read(&prefix, salt, offset) else { return Ok(None) };
+
         let frame_bytes = header.frame_bytes as usize;
         let frame = self.read(offset_u64 + RECORD_HEADER_BYTES as u64, frame_bytes)?;
-        Ok((frame.len() == frame_bytes).then_some((header, frame)))
+        if frame.len() != frame_bytes {
+            return Ok(None);
+        }
+        Ok(Some((header, frame)))
     }
 
     /// Reads and checks all of the record at `offset`. The inner error says why it is invalid.
@@ -119,6 +126,7 @@ impl ScannedLog {
 pub(super) fn scan_log(dir: &LogDir) -> io::Result<ScannedLog> {
     let numbers = dir.segment_numbers()?;
     let mut log = ScannedLog { index: SegmentIndex::default(), end: 0, is_sealed: true };
+
     for number in &numbers {
         let segment = dir.open_segment(*number, log.index.end)?;
         let is_newest = Some(number) == numbers.last();
@@ -128,6 +136,7 @@ pub(super) fn scan_log(dir: &LogDir) -> io::Result<ScannedLog> {
             segment.file.sync()?;
             segment.file.drop_cache(0, None);
         }
+
         match segment.footer()? {
             Some((footer, end)) => {
                 log.end = end;
@@ -149,6 +158,7 @@ pub(super) fn scan_log(dir: &LogDir) -> io::Result<ScannedLog> {
 fn scan_records(segment: Segment, index: &mut SegmentIndex) -> io::Result<u64> {
     let segment = Arc::new(segment);
     index.begin_segment(Arc::clone(&segment));
+
     let mut blocks = BlockReader::up_to(&segment, u64::MAX)?;
     let mut offset = to_offset(SEGMENT_HEADER_BYTES)?;
     let stop_reason = loop {
@@ -159,6 +169,7 @@ fn scan_records(segment: Segment, index: &mut SegmentIndex) -> io::Result<u64> {
         index.apply(header.shard, change, offset)?;
         offset = to_offset(offset as usize + header.record_bytes())?;
     };
+
     if let Some(later) = find_later_write(&mut blocks, offset)? {
         return Err(
             segment.damaged(format!("{stop_reason} at {offset}, but a later write at {later}"))
@@ -176,8 +187,10 @@ fn find_later_write(blocks: &mut BlockReader<'_>, offset: u32) -> io::Result<Opt
         if block.is_empty() {
             return Ok(None);
         }
+
         // Most of a segment can be unused, so only offsets with the magic bytes are decoded.
-        for (number, &[first, second, ..]) in block.as_chunks::<ALIGNMENT>().0.iter().enumerate() {
+        let (words, _) = block.as_chunks::<ALIGNMENT>();
+        for (number, &[first, second, ..]) in words.iter().enumerate() {
             if first != RECORD_MAGIC[0] || second != RECORD_MAGIC[1] {
                 continue;
             }

@@ -1,5 +1,5 @@
-//! Scrubbing of the log: reads the segments in the background, to find
-//! damage while other members still have the entries.
+//! Scrubbing of the log: reads the segments in the background, to find damage while other members still
+//! have the entries.
 //!
 //! A step checks the records of some entries. At the end of a segment its header and footer are
 //! checked, because the next start needs them. Purged and truncated entries are skipped.
@@ -30,11 +30,19 @@ const MAX_ENTRIES_PER_STEP: usize = 4096;
 /// Bytes of an entry that are read at a time.
 const READ_BYTES: usize = 256 * 1024;
 
+/// An entry in a segment. The order of the fields sorts entries by their offsets.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ListedEntry {
+    /// The offset of its record.
+    offset: u32,
+    shard: ShardId,
+    index: u64,
+}
+
 /// Some entries of a segment, sorted by offset.
 struct EntriesToScrub {
     segment: Arc<Segment>,
-    /// The offset of the record, the shard and the log index of each entry.
-    entries: Vec<(u32, ShardId, u64)>,
+    entries: Vec<ListedEntry>,
     /// Whether the segment has no entries after these.
     ends_segment: bool,
     /// The end of its synced records.
@@ -65,13 +73,15 @@ pub(super) fn scrub_step(
     let mut step = LogScrubStep::default();
     let mut blocks = BlockReader::up_to(&segment, synced_end);
     let mut next_offset =
-        entries.last().map_or(from.offset, |(offset, _, _)| offset.saturating_add(1));
+        entries.last().map_or(from.offset, |entry| entry.offset.saturating_add(1));
     let mut has_checked_all = true;
-    for (offset, shard, entry_index) in &entries {
+    for ListedEntry { offset, shard, index: entry_index } in &entries {
         if step.bytes >= max_bytes {
-            (next_offset, has_checked_all) = (*offset, false);
+            next_offset = *offset;
+            has_checked_all = false;
             break;
         }
+
         let checked = match &mut blocks {
             Ok(blocks) => check_record(blocks, &segment, *offset, *shard),
             Err(error) => Err(error.kind().into()),
@@ -110,8 +120,9 @@ pub(super) fn scrub_step(
         step.next = Some(ScrubPosition { segment: number + 1, offset: 0, ..from });
     }
 
-    let first_offset = entries.first().map_or(0, |(offset, _, _)| u64::from(*offset));
+    let first_offset = entries.first().map_or(0, |entry| u64::from(entry.offset));
     segment.file.drop_cache(first_offset, NonZeroU64::new(step.bytes));
+
     // Entries that were removed meanwhile are not needed any more.
     let index = index.read();
     step.damaged.retain(|(shard, entry_index)| {
@@ -127,9 +138,11 @@ fn next_entries(index: &SegmentIndex, from: ScrubPosition) -> Option<EntriesToSc
     let segment = index.segments.iter().find(|segment| numbers.contains(&segment.header.number))?;
     let number = segment.header.number;
     let first_offset = if number == from.segment { from.offset } else { 0 };
+
     // The step ends at `last_offset`, the lowest offset at which a shard reaches
     // `MAX_ENTRIES_PER_STEP`. Otherwise the next step would skip entries of that shard.
-    let (mut entries, mut last_offset) = (Vec::new(), None);
+    let mut entries = Vec::new();
+    let mut last_offset: Option<u32> = None;
     for (shard, shard_entries) in &index.shards {
         if from.only_shard.is_some_and(|only| only != *shard) {
             continue;
@@ -140,17 +153,26 @@ fn next_entries(index: &SegmentIndex, from: ScrubPosition) -> Option<EntriesToSc
         let Some(run) = runs.get(position).filter(|run| Arc::ptr_eq(&run.segment, segment)) else {
             continue;
         };
+
         let skipped = run.offsets.partition_point(|offset| *offset < first_offset);
         let offsets = run.offsets.iter().enumerate().skip(skipped).take(MAX_ENTRIES_PER_STEP);
         let count_before = entries.len();
-        entries
-            .extend(offsets.map(|(nth, offset)| (*offset, *shard, run.first_index + nth as u64)));
-        if entries.len() - count_before == MAX_ENTRIES_PER_STEP {
-            let last = entries.last().map(|(offset, _, _)| *offset);
-            last_offset = last_offset.into_iter().chain(last).min();
+        entries.extend(offsets.map(|(nth, offset)| ListedEntry {
+            offset: *offset,
+            shard: *shard,
+            index: run.first_index + nth as u64,
+        }));
+
+        if entries.len() - count_before == MAX_ENTRIES_PER_STEP
+            && let Some(last) = entries.last()
+        {
+            last_offset = Some(last_offset.map_or(last.offset, |lowest| lowest.min(last.offset)));
         }
     }
-    entries.retain(|(offset, _, _)| last_offset.is_none_or(|last_offset| *offset <= last_offset));
+
+    if let Some(last_offset) = last_offset {
+        entries.retain(|entry| entry.offset <= last_offset);
+    }
     entries.sort_unstable();
     Some(EntriesToScrub {
         segment: Arc::clone(segment),
@@ -170,8 +192,9 @@ fn check_record(
 ) -> io::Result<u64> {
     let prefix = blocks.read(u64::from(offset), RECORD_PREFIX_BYTES)?;
     let header = RecordHeader::read(&prefix, segment.header.salt, offset)
-        .filter(|header| (header.kind, header.shard) == (RecordKind::Entry, shard))
+        .filter(|header| header.kind == RecordKind::Entry && header.shard == shard)
         .ok_or_else(|| segment.damaged("the header of a record is invalid"))?;
+
     let mut read_offset = u64::from(offset) + RECORD_PREFIX_BYTES as u64;
     let mut remaining_bytes = header.frame_bytes as usize - CHECKSUM_BYTES;
     let mut hash = crc32fast::Hasher::new();
@@ -184,6 +207,7 @@ fn check_record(
         remaining_bytes -= bytes.len();
         read_offset += bytes.len() as u64;
     }
+
     if hash.finalize().to_be_bytes() != prefix[RECORD_HEADER_BYTES..] {
         return Err(segment.damaged("the checksum of a record is wrong"));
     }

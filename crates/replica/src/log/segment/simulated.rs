@@ -33,7 +33,7 @@ const SEGMENT_BYTES: u64 = 64 * 1024;
 /// A write that begins a new segment makes about this many calls to the file system.
 const MAX_STEPS_OF_A_WRITE: usize = 16;
 
-/// What survives a process.
+/// The part of the state that survives a crash of the process.
 #[derive(Default)]
 struct DiskImage {
     files: SimulatedFiles,
@@ -45,23 +45,29 @@ impl DiskImage {
     fn open_writer(&self) -> io::Result<LogWriter> {
         self.files.fail_after(None);
         self.files.set_syncs_failing(false);
-        LogWriter::open(LogDir::open(
-            Arc::new(self.files.clone()),
-            Path::new("/log"),
-            SEGMENT_BYTES,
-        )?)
+
+        let dir = LogDir::open(Arc::new(self.files.clone()), Path::new("/log"), SEGMENT_BYTES)?;
+        LogWriter::open(dir)
     }
 }
 
-/// What a crash ends.
+/// The part of the state that a crash loses.
 struct Process {
     writer: LogWriter,
     /// Copies of the jobs that wait for their fsync, without the callbacks.
     in_flight: Vec<LogJob>,
     /// Flushes of rows, each under the entry that the log must have first.
     pending_rows: BTreeMap<(ShardId, u64), Bytes>,
-    /// The committed index of each shard when its entries were damaged, and the distance between them.
-    damage: BTreeMap<ShardId, (u64, u64)>,
+    damage: BTreeMap<ShardId, EntryDamage>,
+}
+
+/// The entries of a shard that are damaged as they are read.
+#[derive(Clone, Copy)]
+struct EntryDamage {
+    /// The committed index when the damage began. Later entries are intact.
+    committed: u64,
+    /// Every `nth` entry is damaged.
+    nth: u64,
 }
 
 #[derive(Default)]
@@ -160,7 +166,7 @@ impl MemoryDisk {
         let Some(process) = &mut state.process else { return };
         for (shard, entries) in &process.writer.index().read().shards {
             let committed = entries.metadata.committed.map_or(0, |id| id.index);
-            process.damage.insert(*shard, (committed, nth));
+            process.damage.insert(*shard, EntryDamage { committed, nth });
         }
     }
 
@@ -215,7 +221,10 @@ impl MemoryDisk {
         let mut state = self.state.lock();
         state.image.files.set_syncs_failing(state.is_failing);
         let Ok(process) = state.process(crashes_at_open) else {
-            return jobs.into_iter().for_each(refuse);
+            for job in jobs {
+                refuse(job);
+            }
+            return;
         };
 
         process.in_flight.clear();
@@ -258,6 +267,7 @@ impl RowsFile {
     pub(crate) fn write(&self, rows: Bytes, after: Option<u64>) -> io::Result<()> {
         let mut state = self.disk.state.lock();
         let pending = &mut state.process(self.crashes_at_open)?.pending_rows;
+
         if let Some(after) = after {
             pending.insert((self.shard, after), rows);
             state.write_pending_rows();
@@ -292,6 +302,7 @@ impl SimulatedLog {
             pending_rows: BTreeMap::new(),
             damage: BTreeMap::new(),
         });
+
         let crashes_at_open = state.crashes;
         drop(state);
 
@@ -323,7 +334,7 @@ impl LogEngine for SimulatedLog {
         let mut frames = self.reader.read(shard, from, to, max_bytes)?;
 
         if let Some(process) = &self.disk.state.lock().process
-            && let Some(&(committed, nth)) = process.damage.get(&shard)
+            && let Some(&EntryDamage { committed, nth }) = process.damage.get(&shard)
         {
             for (index, frame) in (from..=committed).zip(&mut frames) {
                 if index % nth == 0 {

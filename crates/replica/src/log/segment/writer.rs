@@ -24,7 +24,7 @@ use tercet_machine::ShardId;
 
 use super::batch::{EncodedBatch, NextIndexes, RecordBatch, RecordedChange};
 use super::disk::{LogDir, Segment};
-use super::gc::SegmentGc;
+use super::gc::{CopiedSegment, SegmentGc};
 use super::index::{PinningShards, SegmentIndex};
 use super::record::{LogChange, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::scan::{ScannedLog, scan_log};
@@ -64,15 +64,19 @@ impl LogWriter {
         let scanned = scan_log(&dir)?;
         let extent = scanned.extent();
         SyncMarker::check(&*dir.files, &dir.marker_path(), extent)?;
+
+        // The last process has left its newest segment unsealed. Sealing it cuts off a torn write.
         let ScannedLog { index, end, is_sealed } = scanned;
         let newest = index.segments.back().cloned();
-        if let Some(newest) = newest.as_ref().filter(|_| !is_sealed) {
+        if !is_sealed && let Some(newest) = &newest {
             dir.write_footer(newest, end, &index.footer())?;
         }
+
         let marker = SyncMarker::create(&*dir.files, &dir.marker_path(), extent)?;
         let number = newest.map_or(1, |newest| newest.header.number + 1);
         dir.delete_gc_output()?;
         let (segment, end) = create_segment(&dir, &index, number)?;
+
         let mut writer = Self {
             dir,
             marker,
@@ -104,6 +108,7 @@ impl LogWriter {
                 bytes += next.bytes();
                 jobs.push(next);
             }
+
             self.commit(jobs, histogram);
         }
     }
@@ -113,12 +118,16 @@ impl LogWriter {
         self.unless_failed(|writer| writer.write(&jobs, histogram));
 
         for done in jobs.into_iter().filter_map(|job| job.done) {
-            done(self.failure.clone().map_or(Ok(()), |text| Err(io::Error::other(text))));
+            match &self.failure {
+                Some(failure) => done(Err(io::Error::other(failure.clone()))),
+                None => done(Ok(())),
+            }
         }
 
         self.unless_failed(Self::do_housekeeping);
     }
 
+    /// Runs `step`, unless the log has failed. An error of the step is such a failure.
     fn unless_failed(&mut self, step: impl FnOnce(&mut Self) -> io::Result<()>) {
         if self.failure.is_none()
             && let Err(error) = step(self)
@@ -152,6 +161,7 @@ impl LogWriter {
         {
             return Ok(());
         }
+
         self.segment.write_zeros(from..from + bytes)?;
         self.segment.file.sync()?;
         self.initialized_end = from + bytes;
@@ -167,35 +177,44 @@ impl LogWriter {
         if self.end >= self.dir.segment_bytes() || self.segment.is_damaged.load(Ordering::Relaxed) {
             self.rotate_segment()?;
         }
+
         let EncodedBatch { parts, changes, end } = self.encode(jobs)?.finish();
         let bytes = end - self.end;
         if bytes == 0 {
             return Ok(());
         }
+
         let began = Instant::now();
         self.segment.file.write(self.end, &parts)?;
         self.segment.file.sync()?;
         let fsync = Fsync { began, ended: Instant::now() };
+
         histogram.record(fsync.ended.saturating_duration_since(began));
         let entries = changes.iter().filter_map(|record| match record.change {
             LogChange::Entry { index } => Some((record.shard, index)),
             _ => None,
         });
         histogram.record_entries(fsync, entries);
-        let is_outdated =
-            |gc: &mut SegmentGc| changes.iter().any(|change| gc.is_outdated_by(change));
-        if self.gc.take_if(is_outdated).is_some() {
+
+        if let Some(gc) = &self.gc
+            && changes.iter().any(|change| gc.is_outdated_by(change))
+        {
+            self.gc = None;
             self.dir.delete_gc_output()?;
         }
+
         let mut index = self.index.write();
         for RecordedChange { shard, change, offset } in changes {
             index.apply(shard, change, offset)?;
         }
         index.end += bytes;
         self.end = end;
-        let is_small = bytes <= SMALL_WRITE_BYTES;
-        self.consecutive_small_writes =
-            if is_small { self.consecutive_small_writes.saturating_add(1) } else { 0 };
+
+        if bytes <= SMALL_WRITE_BYTES {
+            self.consecutive_small_writes = self.consecutive_small_writes.saturating_add(1);
+        } else {
+            self.consecutive_small_writes = 0;
+        }
         Ok(())
     }
 
@@ -205,14 +224,18 @@ impl LogWriter {
         let mut next_indexes = NextIndexes::default();
         // The last commit index of each shard in this batch. An unchanged one is not written.
         let mut committed: BTreeMap<ShardId, Option<LogId>> = BTreeMap::new();
+
         for job in jobs {
             for op in &job.ops {
                 next_indexes.apply(&index, job.shard, op)?;
                 self.may_have_unneeded_segments |=
                     matches!(op, LogOp::Purge { .. } | LogOp::TruncateFrom { .. });
+
                 if let LogOp::Committed(id) = op {
-                    let stored = || index.shards.get(&job.shard).map(|log| log.metadata.committed);
-                    let previous = committed.insert(job.shard, *id).or_else(stored);
+                    let previous = match committed.insert(job.shard, *id) {
+                        Some(previous) => Some(previous),
+                        None => index.shards.get(&job.shard).map(|log| log.metadata.committed),
+                    };
                     if previous == Some(*id) {
                         continue;
                     }
@@ -226,10 +249,12 @@ impl LogWriter {
     /// Seals the full segment, and continues in a new one.
     fn rotate_segment(&mut self) -> io::Result<()> {
         self.dir.write_footer(&self.segment, self.end, &self.index.read().footer())?;
+
         let mut number = self.segment.header.number + 1;
         if self.finish_gc(number)? {
             number += 1;
         }
+
         (self.segment, self.end) = create_segment(&self.dir, &self.index.read(), number)?;
         self.begin_segment()?;
         self.start_gc()
@@ -242,11 +267,13 @@ impl LogWriter {
         if self.gc.is_some() || index.end < self.next_gc_at {
             return Ok(());
         }
+
         let min_pinned_bytes = MIN_GC_SEGMENTS * self.dir.segment_bytes();
         let Some(pinning) = index.find_pinning_shards(min_pinned_bytes) else { return Ok(()) };
         let PinningShards { shards, needed_bytes, pinned_bytes } = pinning;
         // If this attempt fails, the next one waits until the log has grown by `pinned_bytes`.
         self.next_gc_at = index.end + pinned_bytes;
+
         if self.dir.free_bytes() < needed_bytes + min_pinned_bytes {
             tracing::error!(
                 ?shards,
@@ -255,6 +282,7 @@ impl LogWriter {
             );
             return Ok(());
         }
+
         tracing::info!(
             ?shards,
             kept_bytes = pinned_bytes,
@@ -283,9 +311,11 @@ impl LogWriter {
     /// Turns the output of garbage collection into segment `number`, if it is complete. The copied
     /// shards then need no earlier segment. Returns whether there is a new segment.
     fn finish_gc(&mut self, number: u64) -> io::Result<bool> {
-        let is_complete = |gc: &mut SegmentGc| gc.is_complete(&self.index.read());
-        let Some(gc) = self.gc.take_if(is_complete) else { return Ok(false) };
-        let (segment, footer, end) = gc.finish(&self.dir, &self.index.read(), number)?;
+        let complete_gc = self.gc.take_if(|gc| gc.is_complete(&self.index.read()));
+        let Some(gc) = complete_gc else { return Ok(false) };
+        let CopiedSegment { segment, footer, end } =
+            gc.finish(&self.dir, &self.index.read(), number)?;
+
         self.next_gc_at = 0;
         let mut index = self.index.write();
         index.add_sealed(segment, footer)?;
@@ -300,6 +330,7 @@ impl LogWriter {
             index.end += self.end;
             index.begin_segment(Arc::clone(&self.segment));
         }
+
         self.initialized_end = self.segment.recycled_bytes;
         self.update_marker()?;
         self.delete_unneeded_segments()
@@ -307,15 +338,19 @@ impl LogWriter {
 
     fn delete_unneeded_segments(&mut self) -> io::Result<()> {
         let unneeded: Vec<_> = std::iter::from_fn(|| self.index.write().pop_unneeded()).collect();
+        // The marker must be durable before the first deletion (see `sync_marker`).
         if let Some(last) = unneeded.last() {
             self.marker.set_oldest_segment(last.header.number + 1)?;
         }
-        unneeded.into_iter().try_for_each(|segment| self.dir.delete_segment(segment))?;
-        self.dir.release_spares_if_short()
+
+        for segment in unneeded {
+            self.dir.delete_segment(segment)?;
+        }
+        self.dir.delete_spares_if_short()
     }
 }
 
-/// Creates a segment that begins with the metadata of all shards.
+/// Creates a segment that begins with the metadata of all shards. Returns it with the end of those records.
 fn create_segment(
     dir: &LogDir,
     index: &SegmentIndex,
@@ -332,6 +367,7 @@ fn create_segment(
             batch.add(*shard, op)?;
         }
     }
+
     let EncodedBatch { parts, end, .. } = batch.finish();
     let segment = dir.create_segment(SegmentHeader { number, salt }, index.end, &parts)?;
     Ok((Arc::new(segment), end))

@@ -37,16 +37,20 @@ impl Decimal {
         if all_digits.is_empty() || !all_digits.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;
         }
+
         let significant = all_digits.trim_start_matches('0');
         let exponent = i64::from(exponent.parse::<i32>().ok()?)
             .checked_add(significant.len().try_into().ok()?)?
             .checked_sub(fraction.len().try_into().ok()?)?;
-        Some(match significant.trim_end_matches('0') {
-            "" => Self::default(),
-            digits => Self { is_negative: text.starts_with('-'), exponent, digits: digits.into() },
-        })
+
+        let digits = significant.trim_end_matches('0');
+        if digits.is_empty() {
+            return Some(Self::default());
+        }
+        Some(Self { is_negative: text.starts_with('-'), exponent, digits: digits.into() })
     }
 
+    /// A key that sorts as the absolute value does. Zero has no digits, and comes first.
     fn magnitude(&self) -> (bool, i64, &str) {
         (!self.digits.is_empty(), self.exponent, &self.digits)
     }
@@ -73,7 +77,9 @@ impl Json {
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut parser = Parser { rest: str::from_utf8(bytes).ok()? };
         let value = parser.value(MAX_JSON_DEPTH)?;
-        (parser.take("") && parser.rest.is_empty()).then_some(value)
+
+        parser.skip_white_space();
+        if parser.rest.is_empty() { Some(value) } else { None }
     }
 
     /// The bytes of a text or the digits of a number, which a comparison may have to read.
@@ -90,10 +96,21 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    /// Skips white space, and then `token` if it follows.
-    fn take(&mut self, token: &str) -> bool {
+    fn skip_white_space(&mut self) {
         self.rest = self.rest.trim_start_matches([' ', '\t', '\n', '\r']);
-        self.rest.strip_prefix(token).map(|rest| self.rest = rest).is_some()
+    }
+
+    /// Skips white space, and then `token` if it follows. Returns whether it did.
+    fn take(&mut self, token: &str) -> bool {
+        self.skip_white_space();
+        let Some(rest) = self.rest.strip_prefix(token) else { return false };
+        self.rest = rest;
+        true
+    }
+
+    /// As [`Self::take`], for a token that must follow.
+    fn require(&mut self, token: &str) -> Option<()> {
+        if self.take(token) { Some(()) } else { None }
     }
 
     fn take_while(&mut self, accepts: impl Fn(u8) -> bool) -> &str {
@@ -103,15 +120,14 @@ impl Parser<'_> {
         taken
     }
 
+    /// Reads a value that is nested at most `depth` levels deep.
     fn value(&mut self, depth: u32) -> Option<Json> {
         let inner = depth.checked_sub(1)?;
-        Some(if self.take("\"") {
+
+        let value = if self.take("\"") {
             Json::Text(self.text()?)
         } else if self.take("{") {
-            Json::Object(self.list("}", |parser| {
-                let key = parser.take("\"").then(|| parser.text())??;
-                Some((key, parser.take(":").then(|| parser.value(inner))??))
-            })?)
+            Json::Object(self.list("}", |parser| parser.member(inner))?)
         } else if self.take("[") {
             Json::Array(self.list("]", |parser| parser.value(inner))?)
         } else if self.take("true") {
@@ -121,15 +137,27 @@ impl Parser<'_> {
         } else if self.take("null") {
             Json::Null
         } else {
-            let is_part = |byte: u8| byte.is_ascii_digit() || b"+-.eE".contains(&byte);
-            Json::Number(Decimal::parse(self.take_while(is_part))?)
-        })
+            let number = self.take_while(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte));
+            Json::Number(Decimal::parse(number)?)
+        };
+        Some(value)
     }
 
+    /// Reads a key of an object, and its value.
+    fn member(&mut self, depth: u32) -> Option<(String, Json)> {
+        self.require("\"")?;
+        let key = self.text()?;
+        self.require(":")?;
+        Some((key, self.value(depth)?))
+    }
+
+    /// Reads items that are separated by commas, up to the token `end`.
     fn list<T>(&mut self, end: &str, item: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
         let mut items = Vec::new();
         while !self.take(end) {
-            (items.is_empty() || self.take(",")).then_some(())?;
+            if !items.is_empty() {
+                self.require(",")?;
+            }
             items.push(item(self)?);
         }
         Some(items)
@@ -144,13 +172,18 @@ impl Parser<'_> {
                 self.rest = rest;
                 return Some(text);
             }
+
+            // Consecutive escapes are decoded together, because two of them may form a surrogate pair.
             let mut units = Vec::new();
             while let Some(escaped) = self.rest.strip_prefix('\\') {
                 let (unit, rest) = split_escape(escaped)?;
                 units.push(unit);
                 self.rest = rest;
             }
-            (!units.is_empty()).then_some(())?;
+            if units.is_empty() {
+                // A control character, or the end of the input.
+                return None;
+            }
             text.push_str(&String::from_utf16_lossy(&units));
         }
     }
@@ -161,7 +194,11 @@ fn split_escape(text: &str) -> Option<(u16, &str)> {
     let (kind, rest) = text.split_at_checked(1)?;
     let unit = match kind {
         "u" => {
-            let (digits, rest) = rest.split_at_checked(4).filter(|_| !rest.starts_with('+'))?;
+            // `from_str_radix` would accept a sign.
+            if rest.starts_with('+') {
+                return None;
+            }
+            let (digits, rest) = rest.split_at_checked(4)?;
             return Some((u16::from_str_radix(digits, 16).ok()?, rest));
         }
         "\"" => b'"',

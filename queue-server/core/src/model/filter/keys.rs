@@ -36,18 +36,18 @@ impl FilterKind {
     pub fn check(self, filters: &[String]) -> Result<(), Refusal> {
         match self {
             Self::Tags => check_tags(filters),
-            Self::Routing => Refusal::BindingKeysOutOfRange.unless(
-                filters.len() <= MAX_TAGS
-                    && filters.iter().all(|key| !key.is_empty() && is_routing_key(key)),
-            ),
+            Self::Routing => check_binding_keys(filters),
         }
     }
 
     /// The filter of a subscription with these tags or binding keys.
     pub(crate) fn compile(self, filters: &[String]) -> Filter {
+        if filters.is_empty() {
+            return Filter::All(Vec::new());
+        }
+
         let filters = filters.iter().cloned();
         match self {
-            _ if filters.len() == 0 => Filter::All(Vec::new()),
             Self::Tags => {
                 Filter::Condition(Field::Tags, filters.map(Json::Text).map(Rule::Equals).collect())
             }
@@ -60,8 +60,20 @@ impl FilterKind {
 
 /// Refuses: `TagsOutOfRange`.
 pub(crate) fn check_tags(tags: &[String]) -> Result<(), Refusal> {
-    let fits = |tag: &String| (1..=MAX_TAG_CHARS).contains(&tag.chars().count());
-    Refusal::TagsOutOfRange.unless(tags.len() <= MAX_TAGS && tags.iter().all(fits))
+    let has_invalid_tag =
+        tags.iter().any(|tag| !(1..=MAX_TAG_CHARS).contains(&tag.chars().count()));
+    if tags.len() > MAX_TAGS || has_invalid_tag {
+        return Err(Refusal::TagsOutOfRange);
+    }
+    Ok(())
+}
+
+/// Refuses: `BindingKeysOutOfRange`.
+fn check_binding_keys(keys: &[String]) -> Result<(), Refusal> {
+    if keys.len() > MAX_TAGS || keys.iter().any(|key| key.is_empty() || !is_routing_key(key)) {
+        return Err(Refusal::BindingKeysOutOfRange);
+    }
+    Ok(())
 }
 
 /// Whether `key` is a valid routing key. An empty one has no words.
@@ -80,8 +92,10 @@ pub(super) fn key_matches(binding: &str, routing: &str) -> bool {
     let words = words(routing);
     let mut matched: Vec<bool> =
         core::iter::once(true).chain(words.iter().map(|_| false)).collect();
+
     for pattern in binding.split('.') {
         if pattern == "#" {
+            // `#` stands for any number of words, so whatever extends a match matches too.
             let mut has_earlier_match = false;
             for is_match in &mut matched {
                 has_earlier_match |= *is_match;
@@ -95,6 +109,7 @@ pub(super) fn key_matches(binding: &str, routing: &str) -> bool {
             matched = core::iter::once(false).chain(extended).collect();
         }
     }
+
     matched.last() == Some(&true)
 }
 

@@ -5,11 +5,12 @@
 //!  a filter policy (`policy`) ───┴─> Filter: conditions on ┴─ attributes, the body (`json`)
 //! ```
 //!
-//! A condition holds if one of its rules accepts one of the values of its field.
+//! A condition is met if one of its rules accepts one of the values of its field.
 
 pub(crate) mod json;
 pub(crate) mod keys;
 pub(crate) mod policy;
+pub(crate) mod policy_error;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,7 @@ use core::net::IpAddr;
 use core::ops::{Bound, RangeBounds as _};
 
 use bytes::Bytes;
+use tercet_machine::Count as _;
 
 use self::json::{Decimal, Json};
 use crate::limits::{FILTER_BYTES_PER_STEP, LOWER_CASE_COMPARISONS};
@@ -61,7 +63,7 @@ pub(crate) enum Rule {
     BindingKey(String),
 }
 
-/// The work that the filters of one publish may still do.
+/// The steps that the filters of one publish may still take. It is `None` once they have taken too many.
 pub(crate) struct FilterBudget(Cell<Option<usize>>);
 
 impl FilterBudget {
@@ -69,9 +71,9 @@ impl FilterBudget {
         Self(Cell::new(Some(steps)))
     }
 
-    /// Counts a step that reads `bytes`. Returns false if it must not be made.
+    /// Counts a step that reads `bytes`. Returns false if that exceeds the budget.
     fn spend(&self, bytes: usize) -> bool {
-        let steps = (bytes / FILTER_BYTES_PER_STEP).saturating_add(1);
+        let steps = (bytes / FILTER_BYTES_PER_STEP).plus(1);
         self.0.set(self.0.get().and_then(|left| left.checked_sub(steps)));
         !self.is_exceeded()
     }
@@ -88,7 +90,7 @@ pub(crate) struct FilterInput<'a> {
     routing_key: &'a str,
     stored: &'a Bytes,
     attribute_bytes: u32,
-    /// Pays for the parsing, whose result all filters share.
+    /// The budget for parsing, whose result all filters share.
     budget: &'a FilterBudget,
     attributes: OnceCell<Option<Json>>,
     body: OnceCell<Option<Json>>,
@@ -103,38 +105,54 @@ impl<'a> FilterInput<'a> {
         attribute_bytes: u32,
         budget: &'a FilterBudget,
     ) -> Self {
-        let (attributes, body) = (OnceCell::new(), OnceCell::new());
-        Self { tags, routing_key, stored, attribute_bytes, budget, attributes, body }
+        Self {
+            tags,
+            routing_key,
+            stored,
+            attribute_bytes,
+            budget,
+            attributes: OnceCell::new(),
+            body: OnceCell::new(),
+        }
     }
 
-    /// As at AWS, a message without attributes matches no policy.
     fn attributes(&self) -> Option<&Json> {
-        let parse = || {
-            self.budget.spend(self.attribute_bytes as usize).then_some(())?;
-            let (_, attributes) = split_stored(self.stored.clone(), self.attribute_bytes);
-            let members = attributes.iter().filter_map(attribute_member);
-            (!attributes.is_empty()).then(|| Json::Object(members.collect()))
-        };
-        self.attributes.get_or_init(parse).as_ref()
+        self.attributes.get_or_init(|| self.parse_attributes()).as_ref()
     }
 
     fn body(&self) -> Option<&Json> {
-        let parse = || {
-            self.budget.spend(self.stored.len()).then_some(())?;
-            let (body, _) = split_stored(self.stored.clone(), self.attribute_bytes);
-            Json::parse(&body).filter(|body| matches!(body, Json::Object(_)))
-        };
-        self.body.get_or_init(parse).as_ref()
+        self.body.get_or_init(|| self.parse_body()).as_ref()
+    }
+
+    fn parse_attributes(&self) -> Option<Json> {
+        if !self.budget.spend(self.attribute_bytes as usize) {
+            return None;
+        }
+
+        let (_, attributes) = split_stored(self.stored.clone(), self.attribute_bytes);
+        // As at AWS, a message without attributes matches no policy.
+        if attributes.is_empty() {
+            return None;
+        }
+        Some(Json::Object(attributes.iter().filter_map(attribute_member).collect()))
+    }
+
+    fn parse_body(&self) -> Option<Json> {
+        if !self.budget.spend(self.stored.len()) {
+            return None;
+        }
+
+        let (body, _) = split_stored(self.stored.clone(), self.attribute_bytes);
+        Json::parse(&body).filter(|body| matches!(body, Json::Object(_)))
     }
 }
 
 /// Returns `None` for a binary or malformed attribute.
 fn attribute_member(attribute: &MessageAttribute) -> Option<(String, Json)> {
-    let text = || str::from_utf8(&attribute.value).ok();
     let value = match attribute.data_type.split('.').next()? {
         _ if attribute.data_type == "String.Array" => Json::parse(&attribute.value)?,
-        "String" => Json::Text(text()?.to_owned()),
-        "Number" => Json::Number(Decimal::parse(text()?)?),
+        "String" => Json::Text(str::from_utf8(&attribute.value).ok()?.to_owned()),
+        "Number" => Json::Number(Decimal::parse(str::from_utf8(&attribute.value).ok()?)?),
         _ => return None,
     };
     Some((attribute.name.clone(), value))
@@ -153,30 +171,39 @@ impl Filter {
         match self {
             Self::All(filters) => filters.iter().all(|filter| filter.matches(input, budget)),
             Self::Any(filters) => filters.iter().any(|filter| filter.matches(input, budget)),
-            Self::Condition(field, rules) => {
-                let texts: Json;
-                let text = |text: &str| Json::Text(text.to_owned());
-                let (document, path) = match field {
-                    Field::Tags => {
-                        texts = Json::Array(input.tags.iter().map(|tag| text(tag)).collect());
-                        (Some(&texts), None)
-                    }
-                    Field::RoutingKey => {
-                        texts = text(input.routing_key);
-                        (Some(&texts), None)
-                    }
-                    Field::Attribute(name) => (input.attributes(), Some(name.as_str())),
-                    Field::Body(path) => (input.body(), Some(path.as_str())),
-                };
-                let Some(document) = document.filter(|_| budget.spend(0)) else { return false };
-                let mut values = Vec::new();
-                collect_values(document, path, budget, &mut values);
-                rules.iter().any(|rule| match rule {
-                    Rule::Exists(false) => values.is_empty(),
-                    rule => values.iter().any(|value| rule.accepts(value, budget)),
-                })
-            }
+            Self::Condition(field, rules) => field.matches(rules, input, budget),
         }
+    }
+}
+
+impl Field {
+    /// Whether one of `rules` accepts one of the values that `input` has in this field.
+    fn matches(&self, rules: &[Rule], input: &FilterInput, budget: &FilterBudget) -> bool {
+        let texts: Json;
+        let (document, path) = match self {
+            Self::Tags => {
+                texts = Json::Array(input.tags.iter().cloned().map(Json::Text).collect());
+                (Some(&texts), None)
+            }
+            Self::RoutingKey => {
+                texts = Json::Text(input.routing_key.to_owned());
+                (Some(&texts), None)
+            }
+            Self::Attribute(name) => (input.attributes(), Some(name.as_str())),
+            Self::Body(path) => (input.body(), Some(path.as_str())),
+        };
+        let Some(document) = document else { return false };
+        if !budget.spend(0) {
+            return false;
+        }
+
+        let mut values = Vec::new();
+        collect_values(document, path, budget, &mut values);
+
+        rules.iter().any(|rule| match rule {
+            Rule::Exists(false) => values.is_empty(),
+            rule => values.iter().any(|value| rule.accepts(value, budget)),
+        })
     }
 }
 
@@ -190,12 +217,18 @@ fn collect_values<'a>(
 ) {
     match (value, path) {
         (Json::Array(items), _) => {
-            for item in items.iter().take_while(|_| budget.spend(0)) {
+            for item in items {
+                if !budget.spend(0) {
+                    break;
+                }
                 collect_values(item, path, budget, found);
             }
         }
         (Json::Object(members), Some(path)) => {
-            for (key, member) in members.iter().take_while(|(key, _)| budget.spend(key.len())) {
+            for (key, member) in members {
+                if !budget.spend(key.len()) {
+                    break;
+                }
                 match path.strip_prefix(key.as_str()) {
                     Some("") => collect_values(member, None, budget, found),
                     Some(rest) if rest.starts_with('.') => {
@@ -221,14 +254,20 @@ impl Rule {
 
     /// Merges the rules that compare with a text or a number, so that one lookup replaces them.
     pub(crate) fn merge(rules: Vec<Self>) -> Vec<Self> {
-        let (mut texts, mut numbers, mut merged) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        let mut merged = Vec::new();
+        let mut texts = BTreeSet::new();
+        let mut numbers = BTreeSet::new();
         let mut in_lower_case = Vec::new();
         for rule in rules {
             match rule {
                 Self::IgnoreCase(rules) => in_lower_case.extend(rules),
                 Self::Wildcard(parts) if parts.len() == 1 => texts.extend(parts),
-                Self::Equals(Json::Text(text)) => drop(texts.insert(text)),
-                Self::Equals(Json::Number(number)) => drop(numbers.insert(number)),
+                Self::Equals(Json::Text(text)) => {
+                    texts.insert(text);
+                }
+                Self::Equals(Json::Number(number)) => {
+                    numbers.insert(number);
+                }
                 rule => merged.push(rule),
             }
         }
@@ -255,9 +294,11 @@ impl Rule {
     }
 
     fn accepts(&self, value: &Json, budget: &FilterBudget) -> bool {
+        // Beyond the budget no result is valid, and a match ends the search soonest.
         if !budget.spend(self.bytes_read(value)) {
             return true;
         }
+
         match (self, value) {
             (Self::OneOf(texts, ..), Json::Text(text)) => texts.contains(text),
             (Self::OneOf(_, numbers, _), Json::Number(number)) => numbers.contains(number),
@@ -269,18 +310,13 @@ impl Rule {
             (Self::Range(from, to), Json::Number(number)) => {
                 (from.as_ref(), to.as_ref()).contains(number)
             }
-            (Self::Wildcard(parts), Json::Text(text)) => has_parts(text, parts).is_some(),
+            (Self::Wildcard(parts), Json::Text(text)) => has_parts(text, parts),
             (Self::IgnoreCase(rules), Json::Text(text)) => {
                 let value = Json::Text(lower_case(text));
                 rules.iter().any(|rule| rule.accepts(&value, budget))
             }
             (Self::Cidr(network, free_bits), Json::Text(text)) => {
-                let difference = match (network, text.parse()) {
-                    (IpAddr::V4(a), Ok(IpAddr::V4(b))) => u128::from(a.to_bits() ^ b.to_bits()),
-                    (IpAddr::V6(a), Ok(IpAddr::V6(b))) => a.to_bits() ^ b.to_bits(),
-                    _ => return false,
-                };
-                difference.checked_shr(*free_bits).unwrap_or(0) == 0
+                is_in_network(text, *network, *free_bits)
             }
             (Self::BindingKey(key), Json::Text(text)) => keys::key_matches(key, text),
             _ => false,
@@ -288,24 +324,44 @@ impl Rule {
     }
 }
 
-fn has_parts(text: &str, parts: &[String]) -> Option<()> {
-    let [first, middle @ .., last] = parts else {
-        return (parts.first()? == text).then_some(());
+/// Whether `text` is an IP address that differs from `network` only in its last `free_bits` bits.
+fn is_in_network(text: &str, network: IpAddr, free_bits: u32) -> bool {
+    let difference = match (network, text.parse()) {
+        (IpAddr::V4(network), Ok(IpAddr::V4(address))) => {
+            u128::from(network.to_bits() ^ address.to_bits())
+        }
+        (IpAddr::V6(network), Ok(IpAddr::V6(address))) => network.to_bits() ^ address.to_bits(),
+        _ => return false,
     };
-    let mut rest = text.strip_prefix(first.as_str())?.strip_suffix(last.as_str())?;
+    difference.checked_shr(free_bits).unwrap_or(0) == 0
+}
+
+/// Whether `text` consists of `parts` in their order, with anything between them.
+fn has_parts(text: &str, parts: &[String]) -> bool {
+    let [first, middle @ .., last] = parts else {
+        return parts.first().is_some_and(|only| only == text);
+    };
+    let Some(rest) = text.strip_prefix(first.as_str()) else { return false };
+    let Some(mut rest) = rest.strip_suffix(last.as_str()) else { return false };
+
     for part in middle {
-        // The search prepares the whole part, even for a shorter text.
-        (_, rest) = (part.len() <= rest.len()).then(|| rest.split_once(part.as_str()))??;
+        // A search would first preprocess the whole part, even for a shorter text.
+        if part.len() > rest.len() {
+            return false;
+        }
+        let Some((_, after)) = rest.split_once(part.as_str()) else { return false };
+        rest = after;
     }
-    Some(())
+    true
 }
 
 /// Latin, Greek and Cyrillic letters in lower case. For later blocks of Unicode the result could
-/// depend on the release of the compiler.
+/// depend on the version of the compiler.
 fn lower_case(text: &str) -> String {
-    let lower = |character: char| match character {
-        '\0'..'\u{530}' => character.to_lowercase().next().unwrap_or(character),
-        _ => character,
-    };
-    text.chars().map(lower).collect()
+    text.chars()
+        .map(|character| match character {
+            '\0'..'\u{530}' => character.to_lowercase().next().unwrap_or(character),
+            _ => character,
+        })
+        .collect()
 }

@@ -131,7 +131,7 @@ fn invalid_policies_are_refused_with_their_reason() {
         (&nested, "too complex"),
         (&either, "too complex"),
     ] {
-        let error = Body.check_policy(policy).expect_err(policy);
+        let error = Body.check_policy(policy).expect_err(policy).to_string();
         assert!(error.contains(reason), "{policy}: {error}");
     }
     assert_eq!(Attributes.check_policy(&format!(r#"{{"a":[{}]}}"#, values(150))), Ok(1));

@@ -26,9 +26,11 @@ pub(crate) enum DedupKey {
     /// queue if `group` is empty. `hash` is that of both.
     #[bilrost(tag(1), message)]
     Message {
+        #[bilrost(1)]
         group: String,
+        #[bilrost(2)]
         id: String,
-        #[bilrost(encoding(fixed))]
+        #[bilrost(tag(3), encoding(fixed))]
         hash: u64,
     },
     /// The idempotency key of a send or a publish.
@@ -51,7 +53,12 @@ pub(crate) enum FirstResult {
     #[bilrost(2)]
     Send(Reply),
     #[bilrost(tag(3), message)]
-    Receive { deadline: TimestampMs, receipts: Vec<DeliveryNumber> },
+    Receive {
+        #[bilrost(1)]
+        deadline: TimestampMs,
+        #[bilrost(2)]
+        receipts: Vec<DeliveryNumber>,
+    },
 }
 
 tercet_machine::tagged_enum!(FirstResult::Send(reply));
@@ -59,13 +66,18 @@ tercet_machine::tagged_enum!(FirstResult::Send(reply));
 /// A key that a queue remembers.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct DedupEntry {
+    #[bilrost(1)]
     pub(crate) key: DedupKey,
+    #[bilrost(2)]
     pub(crate) result: FirstResult,
     /// When its window ends.
+    #[bilrost(3)]
     pub(crate) until: TimestampMs,
     /// Its number in the queue.
+    #[bilrost(4)]
     pub(crate) number: u64,
-    /// Whether the index in memory has it, and not a lookup row.
+    /// Whether it is found through the index in memory. Otherwise it has a lookup row.
+    #[bilrost(5)]
     pub(crate) is_indexed: bool,
 }
 
@@ -101,6 +113,9 @@ impl DedupKey {
 
     /// The key of its lookup row, or `None` if it exceeds the length limit.
     pub(crate) fn row_key(&self, queue: QueueId) -> Option<Key> {
-        self.is_valid().then(|| keys::dedup(queue, &self.to_bytes()))
+        if !self.is_valid() {
+            return None;
+        }
+        Some(keys::dedup(queue, &self.to_bytes()))
     }
 }

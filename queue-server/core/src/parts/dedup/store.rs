@@ -14,7 +14,7 @@
 //! five minutes. Any other key has a lookup row, and a pack of its own with the hash 0.
 //!
 //! Invariant: a hash other than 0 is in one pack only, and the index has that pack. If two keys have
-//! the same hash of 64 bits, the earlier one is forgotten; no key is ever taken for another.
+//! the same hash of 64 bits, the earlier one is forgotten; no key is ever mistaken for another.
 
 use bytes::Bytes;
 use tercet_machine::{
@@ -46,15 +46,33 @@ impl DedupIndex {
         Some((TimestampMs(interval.saturating_mul(DEDUP_EXPIRY_INTERVAL_MS)), number))
     }
 
-    fn insert(&mut self, hash: u64, (end, number): DedupPack) {
+    fn insert(&mut self, hash: u64, pack: DedupPack) {
+        let (end, number) = pack;
         self.0.insert([hash], [end.0 / DEDUP_EXPIRY_INTERVAL_MS, number]);
+    }
+
+    fn remove(&mut self, hash: u64) {
+        self.0.remove([hash]);
+    }
+
+    /// Adds the keys of a stored pack.
+    fn load_pack(&mut self, row_key: &[u8], row: &[u8]) -> Result<(), DecodeError> {
+        let pack = keys::read_dedup_pack(row_key)?;
+        for (hash, _) in records(&Bytes::copy_from_slice(row))? {
+            if hash != NOT_INDEXED {
+                self.insert(hash, pack);
+            }
+        }
+        Ok(())
     }
 }
 
 /// The row under a key that is not in the index.
 #[derive(Debug, PartialEq, Eq, bilrost::Message)]
 struct LookupRow {
+    #[bilrost(1)]
     pack: DedupPack,
+    #[bilrost(2)]
     entry: DedupEntry,
 }
 
@@ -62,7 +80,8 @@ impl Tagged for LookupRow {}
 
 /// The hash and the encoded entry of each key in a pack.
 fn records(pack: &Bytes) -> Result<Vec<(u64, Bytes)>, DecodeError> {
-    let (mut input, mut records) = (Reader::new(pack.clone()), Vec::new());
+    let mut input = Reader::new(pack.clone());
+    let mut records = Vec::new();
     while input.left() > 0 {
         records.push((input.u64()?, input.bytes()?));
     }
@@ -77,9 +96,13 @@ pub(crate) fn entries(pack: &Bytes) -> Vec<DedupEntry> {
 
 fn find_in_pack(pack: &Bytes, key: &DedupKey) -> Result<Option<DedupEntry>, DecodeError> {
     let hash = key.hash();
-    let record = records(pack)?.into_iter().find(|(other, _)| *other == hash);
-    let entry = record.map(|(_, entry)| DedupEntry::from_bytes(&entry)).transpose()?;
-    Ok(entry.filter(|entry| entry.key == *key))
+    let Some((_, encoded)) = records(pack)?.into_iter().find(|(other, _)| *other == hash) else {
+        return Ok(None);
+    };
+
+    // Another key may have the same hash.
+    let entry = DedupEntry::from_bytes(&encoded)?;
+    if entry.key == *key { Ok(Some(entry)) } else { Ok(None) }
 }
 
 fn decode_lookup_row(row: &Bytes) -> LookupRow {
@@ -90,20 +113,28 @@ fn decode_lookup_row(row: &Bytes) -> LookupRow {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct DedupSummary {
     /// The number of packs.
+    #[bilrost(1)]
     packs: u64,
     /// When a tick has to look for expired keys next. A key that was stored while the last tick
-    /// was on its way may expire earlier. Its rows then stay until this time, or the next key.
+    /// was being proposed may expire earlier. Its rows then stay until this time, or the next key.
+    #[bilrost(2)]
     next_expiry: TimestampMs,
     /// Keys are numbered in the order in which they are stored. This is the next number.
+    #[bilrost(3)]
     next_number: u64,
     /// Deduplication ids with a lower number were purged.
+    #[bilrost(4)]
     purged_below: u64,
+    #[bilrost(5)]
     lookup_rows: u64,
     /// The number of the newest pack.
+    #[bilrost(6)]
     last_pack: u64,
-    /// The pack that takes the next keys of the index, if they end when it does.
+    /// The pack to which indexed keys are appended, if their windows end when it does.
+    #[bilrost(7)]
     open_pack: Option<(TimestampMs, u64)>,
     /// No key of the index is in a pack that ends later.
+    #[bilrost(8)]
     last_indexed_end: TimestampMs,
 }
 
@@ -149,7 +180,10 @@ impl Dedup {
         let DedupEntry { until, number, result, .. } = self.find_entry(key, rows)?;
         let is_purged =
             matches!(key, DedupKey::Message { .. }) && number < self.summary.purged_below;
-        (now < until && !is_purged).then_some(result)
+        if now >= until || is_purged {
+            return None;
+        }
+        Some(result)
     }
 
     /// An entry for [`Self::put_entry`] with the next number, whose window begins at `now`.
@@ -161,7 +195,9 @@ impl Dedup {
         window_s: u32,
     ) -> DedupEntry {
         let number = self.summary.next_number;
+        // A migration continues the numbers of another shard, which may be anything.
         self.summary.next_number = number.saturating_add(1);
+
         let until = now.plus(u64::from(window_s).saturating_mul(1_000));
         DedupEntry { key, result, until, number, is_indexed: window_s <= MAX_INDEXED_WINDOW_S }
     }
@@ -186,14 +222,15 @@ impl Dedup {
         if !key.is_valid() {
             return;
         }
-        let summary = &self.summary;
-        let open_pack = summary.open_pack.map(|pack| keys::dedup_pack_array(self.queue, pack));
-        // All commands of a batch need it.
+
+        // All commands of a batch need the open pack, so it is not listed twice in a row.
+        let open_pack = self.summary.open_pack.map(|pack| keys::dedup_pack_array(self.queue, pack));
         if let Some(open_pack) = open_pack
             && prefetch.last().is_none_or(|last| *last != open_pack[..])
         {
             prefetch.push(Key::copy_from_slice(&open_pack));
         }
+
         prefetch.extend(self.indexed_pack_key(key));
         prefetch.extend(self.lookup_row_key(key));
     }
@@ -206,7 +243,7 @@ impl Dedup {
     fn lookup_row_key(&self, key: &DedupKey) -> Option<Key> {
         let has_rows = self.summary.lookup_rows > 0;
         let may_have_row = matches!(key, DedupKey::Message { .. });
-        (has_rows && may_have_row).then(|| key.row_key(self.queue)).flatten()
+        if has_rows && may_have_row { key.row_key(self.queue) } else { None }
     }
 
     /// The lookup row of `key`. If it was not prefetched, the queue had no lookup rows before this
@@ -217,10 +254,17 @@ impl Dedup {
 
     /// The newest entry of a key, even if its window has ended. Invariant: it was prefetched.
     fn find_entry(&self, key: &DedupKey, rows: &Rows) -> Option<DedupEntry> {
-        let pack = key.is_valid().then(|| rows.get(&self.indexed_pack_key(key)?)).flatten();
-        let indexed = pack.and_then(|pack| find_in_pack(pack, key).expect(DECODES));
+        let indexed = self.find_indexed_entry(key, rows);
         let looked_up = self.lookup_row(key, rows).map(|row| row.entry);
         indexed.into_iter().chain(looked_up).max_by_key(|entry| entry.number)
+    }
+
+    fn find_indexed_entry(&self, key: &DedupKey, rows: &Rows) -> Option<DedupEntry> {
+        if !key.is_valid() {
+            return None;
+        }
+        let pack = rows.get(&self.indexed_pack_key(key)?)?;
+        find_in_pack(pack, key).expect(DECODES)
     }
 
     /// As [`Self::find_entry`], for a read of an idempotency key.
@@ -240,53 +284,73 @@ impl Dedup {
         if !entry.key.is_valid() {
             return;
         }
+
         let rounded = entry.until.0.checked_next_multiple_of(DEDUP_EXPIRY_INTERVAL_MS);
         let end = TimestampMs(rounded.expect("the time is far from its limit"));
         if entry.is_indexed {
             return self.put_indexed(end, &entry, rows);
         }
+
         if let Some(previous) = self.lookup_row(&entry.key, rows) {
             rows.delete(keys::dedup_pack(self.queue, previous.pack));
             self.summary.packs.decrease(1);
             self.summary.lookup_rows.decrease(1);
         }
+
         let pack = self.new_pack(end);
         self.append_record(pack, NOT_INDEXED, &entry, rows);
         if let Some(key) = entry.key.row_key(self.queue) {
             rows.put(key, LookupRow { pack, entry }.to_bytes());
         }
-        let summary = &mut self.summary;
-        summary.lookup_rows = summary.lookup_rows.saturating_add(1);
+        self.summary.lookup_rows.increase(1);
     }
 
     fn put_indexed(&mut self, end: TimestampMs, entry: &DedupEntry, rows: &mut Rows) {
         let hash = entry.key.hash();
-        if let Some(key) = self.index.get(hash).map(|pack| keys::dedup_pack(self.queue, pack)) {
-            let mut others = Writer::default();
-            let earlier = rows.get(&key).map(|pack| records(pack).expect(DECODES));
-            for (other, entry) in earlier.into_iter().flatten().filter(|record| record.0 != hash) {
-                others.u64(other);
-                others.bytes(&entry);
-            }
-            rows.put(key, others.finish());
-        }
-        let has_room = |open: &DedupPack| {
-            let value = rows.get(&keys::dedup_pack_array(self.queue, *open));
-            value.is_some_and(|value| value.len() < DEDUP_PACK_BYTES)
+        self.remove_record(hash, rows);
+
+        let pack = match self.summary.open_pack {
+            Some(open) if self.can_append(open, end, rows) => open,
+            _ => self.new_pack(end),
         };
-        let open = self.summary.open_pack.filter(|open| open.0 == end).filter(has_room);
-        let pack = open.unwrap_or_else(|| self.new_pack(end));
         self.append_record(pack, hash, entry, rows);
         self.index.insert(hash, pack);
-        let summary = &mut self.summary;
-        summary.open_pack = Some(pack);
-        summary.last_indexed_end = summary.last_indexed_end.max(end);
+
+        self.summary.open_pack = Some(pack);
+        self.summary.last_indexed_end = self.summary.last_indexed_end.max(end);
+    }
+
+    /// Whether `pack` ends at `end`, and is not full.
+    fn can_append(&self, pack: DedupPack, end: TimestampMs, rows: &Rows) -> bool {
+        let (pack_end, _) = pack;
+        if pack_end != end {
+            return false;
+        }
+        let row = rows.get(&keys::dedup_pack_array(self.queue, pack));
+        row.is_some_and(|row| row.len() < DEDUP_PACK_BYTES)
+    }
+
+    /// If a pack contains `hash`, rewrites it without that record.
+    fn remove_record(&self, hash: u64, rows: &mut Rows) {
+        let Some(pack) = self.index.get(hash) else { return };
+        let key = keys::dedup_pack(self.queue, pack);
+
+        let mut others = Writer::default();
+        if let Some(row) = rows.get(&key) {
+            for (other_hash, entry) in records(row).expect(DECODES) {
+                if other_hash != hash {
+                    others.u64(other_hash);
+                    others.bytes(&entry);
+                }
+            }
+        }
+        rows.put(key, others.finish());
     }
 
     fn append_record(&self, pack: DedupPack, hash: u64, entry: &DedupEntry, rows: &mut Rows) {
         rows.append(&keys::dedup_pack_array(self.queue, pack), |out| {
             let entry_bytes = bilrost::Message::encoded_len(entry);
-            out.reserve(RECORD_HEADER_BYTES.saturating_add(entry_bytes));
+            out.reserve(RECORD_HEADER_BYTES.plus(entry_bytes));
             out.u64(hash);
             out.len(entry_bytes);
             entry.encode(out);
@@ -296,8 +360,8 @@ impl Dedup {
     fn new_pack(&mut self, end: TimestampMs) -> DedupPack {
         let summary = &mut self.summary;
         summary.next_expiry = if summary.packs == 0 { end } else { summary.next_expiry.min(end) };
-        summary.packs = summary.packs.saturating_add(1);
-        summary.last_pack = summary.last_pack.saturating_add(1);
+        summary.packs.increase(1);
+        summary.last_pack.increase(1);
         (end, summary.last_pack)
     }
 
@@ -307,19 +371,12 @@ impl Dedup {
         if summary.packs == summary.lookup_rows {
             return Ok(());
         }
+
         let from = keys::dedup_packs(self.queue);
         let to = keys::dedup_pack(self.queue, (summary.last_indexed_end, u64::MAX));
         let mut loaded = Ok(());
-        let mut load = |key: &[u8], value: &[u8]| {
-            let pack = keys::read_dedup_pack(key)?;
-            let hashes = records(&Bytes::copy_from_slice(value))?.into_iter().map(|(hash, _)| hash);
-            hashes
-                .filter(|hash| *hash != NOT_INDEXED)
-                .for_each(|hash| self.index.insert(hash, pack));
-            Ok(())
-        };
         rows.scan(&from, &to, &mut |key, value| {
-            loaded = load(key, value).map_err(|error| LoadError::row(key, error));
+            loaded = self.index.load_pack(key, value).map_err(|error| LoadError::row(key, error));
             loaded.is_ok()
         })?;
         loaded
@@ -327,7 +384,7 @@ impl Dedup {
 
     /// When a tick deletes ended packs next.
     pub(crate) fn next_pack_end(&self) -> Option<TimestampMs> {
-        Some(self.summary).filter(|ids| ids.packs > 0).map(|ids| ids.next_expiry)
+        if self.is_empty() { None } else { Some(self.summary.next_expiry) }
     }
 
     /// Deletes a pack that has ended by `now`. Otherwise stores its end as the time at which a tick
@@ -338,8 +395,10 @@ impl Dedup {
         now: TimestampMs,
         rows: &mut Rows,
     ) -> WorkOutcome {
-        let (end, key) = (pack.0, keys::dedup_pack(self.queue, pack));
+        let (end, _) = pack;
+        let key = keys::dedup_pack(self.queue, pack);
         let Some(Ok(records)) = rows.get(&key).map(records) else { return WorkOutcome::NotDue };
+
         let has_ended = end <= now;
         let summary = &mut self.summary;
         if !has_ended && summary.next_expiry == end {
@@ -349,16 +408,19 @@ impl Dedup {
         if !has_ended {
             return WorkOutcome::Done;
         }
+
         rows.delete(key);
         summary.packs.decrease(1);
         summary.open_pack.take_if(|open| *open == pack);
-        for (hash, entry) in records {
+
+        for (hash, encoded) in records {
             if hash != NOT_INDEXED {
-                self.index.0.remove([hash]);
-            } else if let Some(key) =
-                DedupEntry::from_bytes(&entry).expect(DECODES).key.row_key(self.queue)
-            {
-                rows.delete(key);
+                self.index.remove(hash);
+                continue;
+            }
+            let entry = DedupEntry::from_bytes(&encoded).expect(DECODES);
+            if let Some(lookup_key) = entry.key.row_key(self.queue) {
+                rows.delete(lookup_key);
                 summary.lookup_rows.decrease(1);
             }
         }

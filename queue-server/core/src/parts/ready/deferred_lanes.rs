@@ -48,7 +48,10 @@ impl Lanes {
         for _ in 0..max_lanes_per_step() {
             let Some(lane) = self.first_awaiting_arrival() else { return };
             let is_paused = self.get(lane).is_some_and(|lane| self.exists(&lane.name.to_regular()));
-            self.change(lane, |lane| (lane.awaits_arrival, lane.is_paused) = (false, is_paused));
+            self.change(lane, |lane| {
+                lane.awaits_arrival = false;
+                lane.is_paused = is_paused;
+            });
         }
     }
 
@@ -65,17 +68,19 @@ impl Lanes {
     /// The lane for a message of a migration. It is the regular one, unless the deferred lane of an
     /// earlier migration is being served. That happens only when a stray is merged into the queue.
     pub(crate) fn lane_for_migrated(&self, name: LaneName) -> LaneName {
-        let deferred = name.has_group().then(|| name.to_deferred());
-        deferred.filter(|deferred| self.is_served(deferred)).unwrap_or(name)
+        if !name.has_group() {
+            return name;
+        }
+        let deferred = name.to_deferred();
+        if self.is_served(&deferred) { deferred } else { name }
     }
 
     /// Whether a deferred lane waits for `lane`, or may do so soon. Acked messages of `lane` are
     /// then not retained for a rewind: they would keep `lane` from being removed, and the deferred
     /// lane is served only after that.
     pub(crate) fn blocks_deferred_lane(&self, lane: u32) -> bool {
-        self.get(lane).is_some_and(|state| {
-            let is_regular = state.name.has_group() && !state.name.is_deferred;
-            is_regular && (self.is_arriving || self.exists(&state.name.to_deferred()))
-        })
+        let Some(state) = self.get(lane) else { return false };
+        let is_regular = state.name.has_group() && !state.name.is_deferred;
+        is_regular && (self.is_arriving || self.exists(&state.name.to_deferred()))
     }
 }

@@ -2,20 +2,24 @@
 //! same priority, tenant and message group; `lanes` explains how lanes work. Each message has a
 //! *position* (`seq`) in its lane. A lane is *served* when a receive takes a message from it.
 
-use tercet_machine::{Tagged, TimestampMs};
+use tercet_machine::{Count as _, Tagged, TimestampMs};
 
 use crate::limits::PRIORITY_DEFAULT;
 use crate::model::name_hash::NameHash;
+use crate::model::position::OldestMessage;
 
 /// What the messages of a lane have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Message)]
 pub(crate) struct LaneName {
-    #[bilrost(encoding(varint))]
+    #[bilrost(tag(1), encoding(varint))]
     pub(crate) priority: u8,
+    #[bilrost(2)]
     pub(crate) tenant: NameHash,
+    #[bilrost(3)]
     pub(crate) group: NameHash,
-    /// Whether this lane holds new messages that have to wait for the older messages of a
+    /// Whether this lane contains new messages that have to wait for the older messages of a
     /// migration, see `deferred_lanes`.
+    #[bilrost(4)]
     pub(crate) is_deferred: bool,
 }
 
@@ -62,11 +66,15 @@ impl LaneName {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct Watermarks {
     /// The position of the next message that is appended.
+    #[bilrost(1)]
     pub(crate) next: u64,
     /// Messages below this position were purged.
+    #[bilrost(2)]
     pub(crate) purged_below: u64,
     /// Messages below this position have outlived the retention.
+    #[bilrost(3)]
     pub(crate) expired_below: u64,
+    #[bilrost(4)]
     pub(crate) oldest: Option<OldestMessage>,
 }
 
@@ -82,21 +90,14 @@ impl Watermarks {
     }
 }
 
-/// A lower bound for the position and the enqueue time of the visible messages of a lane. The
-/// message itself may be gone. No message of the lane expires earlier than this one would.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
-pub(crate) struct OldestMessage {
-    pub(crate) seq: u64,
-    /// The enqueue time, or 0 until the next tick has read it from the row of the message.
-    pub(crate) enqueued: TimestampMs,
-}
-
 /// When a lane was last served. Units: deliveries of its queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct ServiceTime {
+    #[bilrost(1)]
     pub(crate) lane: u64,
-    /// When the lane's tenant was last served. Only the first lane of a tenant holds it (see
+    /// When the lane's tenant was last served. Only the first lane of a tenant stores it (see
     /// `lane_table`); in the others it has no meaning.
+    #[bilrost(2)]
     pub(crate) tenant: u64,
 }
 
@@ -104,17 +105,24 @@ pub(crate) struct ServiceTime {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 #[bilrost(default_per_field)]
 pub(crate) struct QueueLane {
+    #[bilrost(1)]
     pub(crate) name: LaneName,
+    #[bilrost(2)]
     pub(crate) watermarks: Watermarks,
+    #[bilrost(3)]
     pub(crate) served: ServiceTime,
     /// The number of delayed and half (uncommitted) messages that will be appended later. They keep
     /// the lane from being removed. Not counted for the default lane, which always exists.
+    #[bilrost(4)]
     pub(crate) reserved: u64,
     /// When the last delayed message of the lane is due, or 0 if there is none.
+    #[bilrost(5)]
     pub(crate) last_due: TimestampMs,
     /// The generation in which the lane was last changed, see `lane_table`.
+    #[bilrost(6)]
     pub(crate) generation: u32,
     /// Whether this is a deferred lane that has not been resumed after its migration yet.
+    #[bilrost(7)]
     pub(crate) awaits_arrival: bool,
     /// Messages that have a position in the lane: visible, leased, retained or stale.
     #[bilrost(ignore)]
@@ -202,12 +210,12 @@ impl QueueLane {
 
     /// When the lane was last served, or `None` if it has nothing to deliver now.
     pub(crate) fn turn(&self) -> Option<u64> {
-        (self.ready(false) > 0).then_some(self.served.lane)
+        if self.ready(false) > 0 { Some(self.served.lane) } else { None }
     }
 
     /// `generation` is the current generation of the queue.
     pub(crate) fn summary(&self, generation: u32) -> LaneSummary {
-        let oldest = self.watermarks.oldest.filter(|_| self.visible > 0);
+        let oldest = if self.visible > 0 { self.watermarks.oldest } else { None };
         LaneSummary {
             visible: self.visible,
             stale: self.stale,
@@ -220,16 +228,17 @@ impl QueueLane {
         }
     }
 
-    pub(super) const fn add_parked(&mut self) {
-        self.leased = self.leased.saturating_add(1);
-        self.parked = self.parked.saturating_add(1);
+    pub(super) fn add_parked(&mut self) {
+        self.leased.increase(1);
+        self.parked.increase(1);
     }
 
     /// Drops the visible and the parked messages, and the reservations for delayed and half messages.
-    pub(crate) const fn purge(&mut self) {
+    pub(crate) fn purge(&mut self) {
         self.watermarks.purged_below = self.watermarks.next;
-        self.stale = self.stale.saturating_add(self.visible).saturating_add(self.parked);
-        self.leased = self.leased.saturating_sub(self.parked);
+        self.stale.increase(self.visible.plus(self.parked));
+        self.leased.decrease(self.parked);
+
         self.visible = 0;
         self.parked = 0;
         self.reserved = 0;
@@ -239,12 +248,13 @@ impl QueueLane {
     /// Appends visible messages. Returns the position of the first.
     pub(crate) fn append(&mut self, count: u64, enqueued: TimestampMs) -> u64 {
         let seq = self.watermarks.next;
-        self.watermarks.next = seq.saturating_add(count);
+        self.watermarks.next.increase(count);
         if self.visible == 0 && self.leased == 0 {
             self.watermarks.oldest = Some(OldestMessage { seq, enqueued });
         }
-        self.stored = self.stored.saturating_add(count);
-        self.visible = self.visible.saturating_add(count);
+
+        self.stored.increase(count);
+        self.visible.increase(count);
         seq
     }
 }

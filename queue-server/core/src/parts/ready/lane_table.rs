@@ -9,18 +9,25 @@
 
 use std::collections::BTreeMap;
 
-use tercet_machine::TimestampMs;
+use tercet_machine::{Count as _, TimestampMs};
 
 use crate::collections::packed_map::{PackedMap, narrow};
 use crate::collections::range_set::RangeSet;
 use crate::model::name_hash::NameHash;
-use crate::model::position::lane_start;
-use crate::parts::ready::lane::{LaneName, OldestMessage, QueueLane, ServiceTime, Watermarks};
+use crate::model::position::{OldestMessage, lane_start};
+use crate::parts::ready::lane::{LaneName, QueueLane, ServiceTime, Watermarks};
 
 const NAME_COLUMNS: usize = 6;
 const LANE_COLUMNS: usize = 23;
 /// When this many lanes are unpacked, all are packed. They take about 1 MiB.
 const MAX_UNPACKED_LANES: usize = 4_096;
+
+/// The state of a lane, with its number.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NumberedLane {
+    pub(crate) number: u32,
+    pub(crate) state: QueueLane,
+}
 
 /// The state of each lane of one queue. Tables are equal whichever lanes are unpacked.
 #[derive(Clone, Debug, Default)]
@@ -80,11 +87,13 @@ impl LaneTable {
 
     /// A lane as it was last changed, without the effect of later purges.
     pub(crate) fn get_as_stored(&self, lane: u32) -> Option<QueueLane> {
-        let unpack = || self.lanes.get([lane.into()]).map(|columns| from_columns(lane, columns));
-        self.unpacked.get(&lane).map(|state| **state).or_else(unpack)
+        if let Some(state) = self.unpacked.get(&lane) {
+            return Some(**state);
+        }
+        self.lanes.get([lane.into()]).map(|columns| from_columns(lane, columns))
     }
 
-    /// The lanes with the priority and the tenant of `name`. The first of them holds the service
+    /// The lanes with the priority and the tenant of `name`. The first of them stores the service
     /// time of the tenant. If one has no message group, that is the first.
     pub(crate) fn lanes_of_tenant(&self, name: &LaneName) -> impl Iterator<Item = u32> + use<'_> {
         let tenant @ [priority, high, low] = name.tenant_key();
@@ -93,10 +102,15 @@ impl LaneTable {
     }
 
     /// The first of [`Self::lanes_of_tenant`], for the tenant of `lane`, whose state is `state`.
-    pub(crate) fn first_of_tenant(&self, lane: u32, state: &QueueLane) -> (u32, QueueLane) {
-        let first = state.name.has_group().then(|| self.lanes_of_tenant(&state.name).next());
-        let first = first.flatten().and_then(|first| Some((first, self.get(first)?)));
-        first.unwrap_or((lane, *state))
+    pub(crate) fn first_of_tenant(&self, lane: u32, state: &QueueLane) -> NumberedLane {
+        // A lane without a message group is the first itself.
+        if state.name.has_group()
+            && let Some(first) = self.lanes_of_tenant(&state.name).next()
+            && let Some(first_state) = self.get(first)
+        {
+            return NumberedLane { number: first, state: first_state };
+        }
+        NumberedLane { number: lane, state: *state }
     }
 
     /// Adds a lane. Invariant: its number and its name are not in use.
@@ -111,9 +125,11 @@ impl LaneTable {
         if self.unpacked.len() >= MAX_UNPACKED_LANES {
             self.pack();
         }
+
         let stored = QueueLane { max_batch: 0, ..*state };
         let unpacked = self.unpacked.entry(lane);
         unpacked.and_modify(|old| **old = stored).or_insert_with(|| Box::new(stored));
+
         match state.max_batch {
             0 => self.max_batches.remove(&lane),
             max_batch => self.max_batches.insert(lane, max_batch),
@@ -157,6 +173,7 @@ fn to_columns(lane: u32, state: &QueueLane) -> [u64; LANE_COLUMNS] {
     let [priority, tenant_high, tenant_low, group_high, group_low, is_deferred] =
         name_columns(&state.name);
     let Watermarks { next, purged_below, expired_below, oldest } = state.watermarks;
+
     [
         priority,
         tenant_high,
@@ -164,7 +181,7 @@ fn to_columns(lane: u32, state: &QueueLane) -> [u64; LANE_COLUMNS] {
         group_high,
         group_low,
         is_deferred,
-        next.saturating_sub(lane_start(lane)),
+        next.minus(lane_start(lane)),
         mirror(purged_below, next),
         mirror(expired_below, next),
         oldest.map_or(0, |oldest| mirror(oldest.seq, next)),
@@ -190,8 +207,13 @@ fn from_columns(lane: u32, columns: [u64; LANE_COLUMNS]) -> QueueLane {
     let [next, purged_below, expired_below, oldest, enqueued, rest @ ..] = rest;
     let [served, tenant_served, reserved, last_due, generation, awaits_arrival, rest @ ..] = rest;
     let [stored, visible, stale, leased, parked, is_paused] = rest;
-    let next = next.saturating_add(lane_start(lane));
-    let oldest = OldestMessage { seq: mirror(oldest, next), enqueued: TimestampMs(enqueued) };
+
+    let next = lane_start(lane).plus(next);
+    let oldest = match mirror(oldest, next) {
+        0 => None,
+        seq => Some(OldestMessage { seq, enqueued: TimestampMs(enqueued) }),
+    };
+
     QueueLane {
         name: LaneName {
             priority: narrow(priority),
@@ -203,7 +225,7 @@ fn from_columns(lane: u32, columns: [u64; LANE_COLUMNS]) -> QueueLane {
             next,
             purged_below: mirror(purged_below, next),
             expired_below: mirror(expired_below, next),
-            oldest: (oldest.seq != 0).then_some(oldest),
+            oldest,
         },
         served: ServiceTime { lane: served, tenant: tenant_served },
         reserved,

@@ -37,21 +37,24 @@ use crate::limits::{LANE_NUMBER_BITS, MAX_LANES, MESSAGE_BITS, max_lanes_per_ste
 use crate::model::ids::QueueId;
 use crate::model::message::MessageRow;
 use crate::model::name_hash::NameHash;
-use crate::model::position::{DEFAULT_LANE, lane_of, lane_start};
+use crate::model::position::{DEFAULT_LANE, OldestMessage, lane_of, lane_start};
 use crate::parts::ready::fair_scheduler::FairScheduler;
-use crate::parts::ready::lane::{
-    LaneName, LaneSummary, OldestMessage, QueueLane, ServiceTime, Watermarks,
-};
+use crate::parts::ready::lane::{LaneName, LaneSummary, QueueLane, ServiceTime, Watermarks};
 use crate::parts::ready::lane_table::LaneTable;
 use crate::storage::keys;
 
 /// What [`Lanes`] keeps in the row of counters: the default lane, and what all lanes share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct LanesSummary {
+    #[bilrost(1)]
     watermarks: Watermarks,
+    #[bilrost(2)]
     served: ServiceTime,
+    #[bilrost(3)]
     new_lane_start: u64,
+    #[bilrost(4)]
     hash_key: u64,
+    #[bilrost(5)]
     generation: u32,
 }
 
@@ -98,10 +101,46 @@ struct ActiveLanes {
     ready_in_batches: u64,
 }
 
+impl ActiveLanes {
+    /// Updates the sums and all indexes but the scheduler, after a change of `lane`.
+    fn update(&mut self, lane: u32, before: LaneSummary, after: LaneSummary) {
+        self.visible = self.visible.minus(before.visible).plus(after.visible);
+        self.ready = self.ready.minus(before.ready).plus(after.ready);
+        self.ready_in_batches =
+            self.ready_in_batches.minus(before.ready_in_batches).plus(after.ready_in_batches);
+
+        self.ready_by_age.replace(before.ready_age_key(lane), after.ready_age_key(lane));
+        self.blocked_by_age.replace(before.blocked_age_key(lane), after.blocked_age_key(lane));
+        self.by_number.replace(before.number_key(lane), after.number_key(lane));
+    }
+}
+
+/// The keys of a lane in the indexes of [`Lanes`]. Each is `None` if the lane is not in that index.
+impl LaneSummary {
+    fn ready_age_key(self, lane: u32) -> Option<[u64; 2]> {
+        let oldest = self.oldest?;
+        if self.ready > 0 { Some([oldest.0, lane.into()]) } else { None }
+    }
+
+    fn blocked_age_key(self, lane: u32) -> Option<[u64; 2]> {
+        let oldest = self.oldest?;
+        if self.ready == 0 { Some([oldest.0, lane.into()]) } else { None }
+    }
+
+    fn number_key(self, lane: u32) -> Option<[u64; 2]> {
+        if self.visible > 0 { Some([self.is_deferred.into(), lane.into()]) } else { None }
+    }
+
+    fn arrival_key(self, lane: u32) -> Option<[u64; 1]> {
+        if self.awaits_arrival { Some([lane.into()]) } else { None }
+    }
+}
+
 fn ages_in(index: &PackedSet<2>) -> impl Iterator<Item = (TimestampMs, u32)> {
     index.iter().map(|([oldest, lane], [])| (TimestampMs(oldest), narrow(lane)))
 }
 
+/// Merges two sorted iterators into one.
 fn merge_sorted<T: Ord>(
     first: impl Iterator<Item = T>,
     second: impl Iterator<Item = T>,
@@ -168,9 +207,11 @@ impl Lanes {
         self.active.scheduler.in_order(&self.table)
     }
 
-    /// Leaves tenants out of the order of service. Call it before [`Self::finish_loading`].
+    /// Marks tenants as throttled. Call it before [`Self::finish_loading`].
     pub(crate) fn load_throttled(&mut self, tenants: impl Iterator<Item = NameHash>) {
-        tenants.for_each(|tenant| self.active.scheduler.load_throttled(tenant));
+        for tenant in tenants {
+            self.active.scheduler.load_throttled(tenant);
+        }
     }
 
     pub(crate) fn set_throttled(&mut self, tenant: NameHash, is_throttled: bool) {
@@ -199,8 +240,12 @@ impl Lanes {
 
     /// The name of the regular lane for this priority, tenant and message group.
     pub(crate) fn name(&self, priority: u8, tenant: &str, group: &str) -> LaneName {
-        let hash = |name| NameHash::new(self.hash_key, name);
-        LaneName { priority, tenant: hash(tenant), group: hash(group), is_deferred: false }
+        LaneName {
+            priority,
+            tenant: NameHash::new(self.hash_key, tenant),
+            group: NameHash::new(self.hash_key, group),
+            is_deferred: false,
+        }
     }
 
     /// The name of the regular lane for a message.
@@ -214,19 +259,23 @@ impl Lanes {
 
     /// Whether the lane exists, and is not paused.
     pub(super) fn is_served(&self, name: &LaneName) -> bool {
-        self.table.find(name).and_then(|lane| self.get(lane)).is_some_and(|lane| !lane.is_paused)
+        let Some(lane) = self.table.find(name) else { return false };
+        self.get(lane).is_some_and(|state| !state.is_paused)
     }
 
     /// Whether the lane has a free position for a message from another queue. Enough positions stay
     /// reserved for all messages that can still be sent to this queue directly.
     pub(crate) fn has_position_for_transfer(&self, name: &LaneName) -> bool {
-        let lane = self.table.find(name);
-        let next_number = |lane| {
-            self.get(lane)
-                .map_or(u64::MAX, |state| state.watermarks.next.saturating_sub(lane_start(lane)))
+        const FIRST_RESERVED_NUMBER: u64 = (1 << LANE_NUMBER_BITS) - (1 << MESSAGE_BITS);
+
+        let next_number = match self.table.find(name) {
+            Some(lane) => {
+                let Some(state) = self.get(lane) else { return false };
+                state.watermarks.next.minus(lane_start(lane))
+            }
+            None => self.new_lane_start,
         };
-        lane.map_or(self.new_lane_start, next_number)
-            < (1 << LANE_NUMBER_BITS) - (1 << MESSAGE_BITS)
+        next_number < FIRST_RESERVED_NUMBER
     }
 
     pub(crate) fn get(&self, lane: u32) -> Option<QueueLane> {
@@ -237,7 +286,7 @@ impl Lanes {
     pub(crate) fn visible_lanes(&self, is_deferred: bool, lane: u32) -> impl Iterator<Item = u32> {
         let kind = u64::from(is_deferred);
         let lanes = self.active.by_number.iter_from([kind, lane.into()]);
-        lanes.map_while(move |([other, lane], [])| (other == kind).then(|| narrow(lane)))
+        lanes.take_while(move |([other, _], [])| *other == kind).map(|([_, lane], [])| narrow(lane))
     }
 
     /// All lanes with visible messages, from `lane` on.
@@ -245,9 +294,9 @@ impl Lanes {
         merge_sorted(self.visible_lanes(false, lane), self.visible_lanes(true, lane))
     }
 
-    /// Number of lanes besides the default one.
-    pub(crate) const fn count(&self) -> u64 {
-        self.table.numbers().len().saturating_sub(1)
+    /// Number of lanes besides the default one, which always exists.
+    pub(crate) fn count(&self) -> u64 {
+        self.table.numbers().len().minus(1)
     }
 
     /// How often the queue was purged, see `lane_table`.
@@ -298,20 +347,25 @@ impl Lanes {
         if let Some(lane) = self.table.find(name) {
             return lane;
         }
+
         let lane = u32::try_from(self.table.numbers().first_gap(1)).unwrap_or(u32::MAX);
         assert!(u64::from(lane) <= MAX_LANES, "the caller checks the limit on lanes");
-        let watermarks =
-            Watermarks::starting_at(lane_start(lane).saturating_add(self.new_lane_start));
+        let watermarks = Watermarks::starting_at(lane_start(lane).plus(self.new_lane_start));
+
         // The new lane needs the service time of its tenant if it becomes the tenant's first lane.
         let first = self.table.lanes_of_tenant(name).next().and_then(|first| self.get(first));
-        let tenant =
-            first.map_or(now, |first| if *name < first.name { first.served.tenant } else { 0 });
+        let tenant = match first {
+            None => now,
+            Some(first) if *name < first.name => first.served.tenant,
+            Some(_) => 0,
+        };
         let state = QueueLane {
             generation: self.generation(),
             awaits_arrival: name.is_deferred,
             is_paused: name.is_deferred,
             ..QueueLane::new(*name, watermarks, ServiceTime { lane: now, tenant })
         };
+
         self.table.insert(lane, &state);
         self.update_indexes(lane, LaneSummary::default(), state.summary(self.generation()));
         self.dirty.insert(lane);
@@ -336,12 +390,12 @@ impl Lanes {
     /// Keeps a lane alive for a message that will be appended later.
     pub(crate) fn reserve(&mut self, lane: u32) {
         if lane != DEFAULT_LANE {
-            self.change(lane, |lane| lane.reserved = lane.reserved.saturating_add(1));
+            self.change(lane, |lane| lane.reserved.increase(1));
         }
     }
 
     /// Undoes [`Self::reserve`]: the message was appended, or dropped.
-    pub(crate) fn release_reservation(&mut self, lane: u32) {
+    pub(crate) fn cancel_reservation(&mut self, lane: u32) {
         if lane != DEFAULT_LANE {
             self.change(lane, |lane| {
                 lane.reserved.decrease(1);
@@ -362,17 +416,20 @@ impl Lanes {
     /// no messages, the lane only goes to the back of the line.
     pub(crate) fn deliver(&mut self, lane: u32, count: u64, now: u64) {
         let Some(state) = self.get(lane) else { return };
-        let (first, _) = self.table.first_of_tenant(lane, &state);
+        let first = self.table.first_of_tenant(lane, &state).number;
+
         self.change(lane, |state| {
             state.served.lane = now;
             if first == lane {
                 state.served.tenant = now;
             }
             state.visible.decrease(count);
-            state.leased = state.leased.saturating_add(count);
+            state.leased.increase(count);
             // The first message of a message group is leased now.
             state.max_batch = 0;
         });
+
+        // The service time of a tenant is stored in its first lane.
         if first != lane {
             self.change(first, |first| first.served.tenant = now);
         }
@@ -385,7 +442,7 @@ impl Lanes {
 
     /// Counts the message at `seq`, which is neither ready nor parked, as leased.
     pub(crate) fn start_lease(&mut self, seq: u64) {
-        self.change(lane_of(seq), |lane| lane.leased = lane.leased.saturating_add(1));
+        self.change(lane_of(seq), |lane| lane.leased.increase(1));
     }
 
     pub(crate) const fn has_batches(&self) -> bool {
@@ -446,7 +503,7 @@ impl Lanes {
     /// `enqueued` is its enqueue time, or `None` if its row was not read.
     pub(crate) fn make_visible(&mut self, seq: u64, count: u64, enqueued: Option<TimestampMs>) {
         self.change(lane_of(seq), |lane| {
-            lane.visible = lane.visible.saturating_add(count);
+            lane.visible.increase(count);
             if lane.watermarks.oldest.is_none_or(|oldest| seq < oldest.seq) {
                 let enqueued = enqueued.unwrap_or_default();
                 lane.watermarks.oldest = Some(OldestMessage { seq, enqueued });
@@ -470,22 +527,24 @@ impl Lanes {
         self.change(lane, |lane| {
             raise(&mut lane.watermarks);
             lane.visible.decrease(dropped);
-            lane.stale = lane.stale.saturating_add(dropped);
+            lane.stale.increase(dropped);
         });
     }
 
-    /// Drops every visible message and the `parked` ones, and releases all reservations for delayed
+    /// Drops every visible message and the `parked` ones, and cancels all reservations for delayed
     /// and half messages.
     pub(crate) fn purge(&mut self, parked: u64) {
         self.table.start_generation(self.generation().wrapping_add(1));
         let ActiveLanes { visible, mut scheduler, .. } = std::mem::take(&mut self.active);
         scheduler.clear();
         self.active.scheduler = scheduler;
-        self.stale = self.stale.saturating_add(visible).saturating_add(parked);
+
+        self.stale.increase(visible.plus(parked));
         self.stale_lanes = self.table.numbers().clone();
+
         // This is the first step; ticks visit the remaining lanes. It includes the default lane,
         // whose generation is therefore not stored.
-        for lane in self.stale_lanes.list((0, u64::MAX), max_lanes_per_step()) {
+        for lane in self.stale_lanes.list(0, u64::MAX, max_lanes_per_step()) {
             self.take_stale(narrow(lane), 0);
         }
     }
@@ -509,18 +568,19 @@ impl Lanes {
             return;
         }
         let Some(state) = self.get(lane).filter(QueueLane::is_unused) else { return };
-        // The first lane of a tenant leaves the tenant's service time to the second.
-        let mut lanes = self.table.lanes_of_tenant(&state.name);
-        let successor = lanes.next().filter(|first| *first == lane).and_then(|_| lanes.next());
-        drop(lanes);
-        if let Some(successor) = successor {
+
+        // The first lane of a tenant passes the tenant's service time on to the second.
+        if let Some(successor) = self.successor_as_first(lane, &state.name) {
             self.change(successor, |lane| lane.served.tenant = state.served.tenant);
         }
+
         self.table.remove(lane, &state.name);
         self.update_indexes(lane, state.summary(self.generation()), LaneSummary::default());
-        self.new_lane_start =
-            self.new_lane_start.max(state.watermarks.next.saturating_sub(lane_start(lane)));
+        let next_number = state.watermarks.next.minus(lane_start(lane));
+        self.new_lane_start = self.new_lane_start.max(next_number);
         self.dirty.insert(lane);
+
+        // A deferred lane that has waited for this one can be served now, unless messages are still arriving.
         if state.name.has_group()
             && !state.name.is_deferred
             && let Some(deferred) = self.table.find(&state.name.to_deferred())
@@ -529,17 +589,29 @@ impl Lanes {
         }
     }
 
+    /// If `lane` is the first lane of its tenant, returns the second.
+    fn successor_as_first(&self, lane: u32, name: &LaneName) -> Option<u32> {
+        let mut lanes = self.table.lanes_of_tenant(name);
+        if lanes.next() != Some(lane) {
+            return None;
+        }
+        lanes.next()
+    }
+
     /// Changes a lane, and updates sums and indexes.
     pub(super) fn change<R>(
         &mut self,
         lane: u32,
         change: impl FnOnce(&mut QueueLane) -> R,
     ) -> Option<R> {
-        let (before, generation) = (self.get(lane)?, self.generation());
+        let before = self.get(lane)?;
+        let generation = self.generation();
         let mut after = QueueLane { generation, ..before };
         let result = change(&mut after);
+
         self.active.scheduler.update(&self.table, lane, &before, &after);
         self.table.put(lane, &after);
+
         if self.has_batches && after.name.has_group() && (after.leased > 0 || after.max_batch > 0) {
             self.outdated_batches.insert(lane);
         }
@@ -547,31 +619,16 @@ impl Lanes {
         if lane != DEFAULT_LANE {
             self.dirty.insert(lane);
         }
+
         self.update_indexes(lane, before.summary(generation), after.summary(generation));
         Some(result)
     }
 
     /// Updates the sums and all indexes but the scheduler.
     fn update_indexes(&mut self, lane: u32, before: LaneSummary, after: LaneSummary) {
-        let update = |sum: &mut u64, field: fn(&LaneSummary) -> u64| {
-            *sum = sum.saturating_sub(field(&before)).saturating_add(field(&after));
-        };
-        update(&mut self.active.visible, |lane| lane.visible);
-        update(&mut self.active.ready, |lane| lane.ready);
-        update(&mut self.active.ready_in_batches, |lane| lane.ready_in_batches);
-        update(&mut self.stale, |lane| lane.stale);
-        let number = u64::from(lane);
-        let by_age = |lane: LaneSummary| lane.oldest.map(|oldest| [oldest.0, number]);
-        let if_ready = |lane: LaneSummary| by_age(lane).filter(|_| lane.ready > 0);
-        self.active.ready_by_age.replace(if_ready(before), if_ready(after));
-        let if_blocked = |lane: LaneSummary| by_age(lane).filter(|_| lane.ready == 0);
-        self.active.blocked_by_age.replace(if_blocked(before), if_blocked(after));
-
-        let by_number =
-            |lane: LaneSummary| (lane.visible > 0).then_some([lane.is_deferred.into(), number]);
-        self.active.by_number.replace(by_number(before), by_number(after));
-        let awaiting = |lane: LaneSummary| lane.awaits_arrival.then_some([number]);
-        self.awaiting_arrival.replace(awaiting(before), awaiting(after));
+        self.active.update(lane, before, after);
+        self.stale = self.stale.minus(before.stale).plus(after.stale);
+        self.awaiting_arrival.replace(before.arrival_key(lane), after.arrival_key(lane));
         self.stale_lanes.update(lane, before.needs_erasing, after.needs_erasing);
     }
 
@@ -603,48 +660,48 @@ impl Lanes {
         if !is_new || lane > MAX_LANES || lane_of(state.watermarks.next) != number {
             return Err(DecodeError::Invalid("lane"));
         }
+
         self.table.insert(number, state);
         Ok(())
     }
 
     /// Loads the ready positions `from..to` of one lane.
-    pub(crate) fn load_ready(&mut self, (from, to): (u64, u64)) -> Result<(), DecodeError> {
+    pub(crate) fn load_ready(&mut self, from: u64, to: u64) -> Result<(), DecodeError> {
         self.load_change(from, |lane| {
-            let stale = lane.watermarks.floor().clamp(from, to).saturating_sub(from);
-            let count = to.saturating_sub(from);
-            lane.stored = lane.stored.saturating_add(count);
-            lane.stale = lane.stale.saturating_add(stale);
-            lane.visible = lane.visible.saturating_add(count.saturating_sub(stale));
+            let count = to.minus(from);
+            let stale = lane.watermarks.floor().clamp(from, to).minus(from);
+            lane.stored.increase(count);
+            lane.stale.increase(stale);
+            lane.visible.increase(count.minus(stale));
         })
     }
 
     /// Loads the retained positions `from..to` of one lane.
-    pub(crate) fn load_retained(&mut self, (from, to): (u64, u64)) -> Result<(), DecodeError> {
-        self.load_change(from, |lane| {
-            lane.stored = lane.stored.saturating_add(to.saturating_sub(from));
-        })
+    pub(crate) fn load_retained(&mut self, from: u64, to: u64) -> Result<(), DecodeError> {
+        self.load_change(from, |lane| lane.stored.increase(to.minus(from)))
     }
 
     /// Loads a leased message.
     pub(crate) fn load_leased(&mut self, seq: u64) -> Result<(), DecodeError> {
         self.load_change(seq, |lane| {
-            lane.stored = lane.stored.saturating_add(1);
-            lane.leased = lane.leased.saturating_add(1);
+            lane.stored.increase(1);
+            lane.leased.increase(1);
         })
     }
 
     /// Loads a parked message.
     pub(crate) fn load_parked(&mut self, seq: u64) -> Result<(), DecodeError> {
         self.load_change(seq, |lane| {
-            lane.stored = lane.stored.saturating_add(1);
+            lane.stored.increase(1);
             if seq < lane.watermarks.purged_below {
-                lane.stale = lane.stale.saturating_add(1);
+                lane.stale.increase(1);
             } else {
                 lane.add_parked();
             }
         })
     }
 
+    /// Changes the lane of `seq` while rows are loaded. The sums and indexes are built afterwards.
     fn load_change(
         &mut self,
         seq: u64,
@@ -653,6 +710,7 @@ impl Lanes {
         let lane = lane_of(seq);
         let state = self.table.get_as_stored(lane);
         let mut state = state.ok_or(DecodeError::Invalid("lane of a position"))?;
+
         change(&mut state);
         self.table.put(lane, &state);
         Ok(())
@@ -663,23 +721,27 @@ impl Lanes {
     pub(crate) fn finish_loading(&mut self, is_arriving: bool) {
         self.is_arriving = is_arriving;
         let numbers = self.table.numbers().clone();
-        let lanes = || numbers.within(0, u64::MAX).flat_map(|(from, to)| from..to).map(narrow);
-        for lane in lanes() {
-            let stored = self.table.get_as_stored(lane);
-            if let Some(state) = stored.filter(|state| state.name.is_deferred) {
+
+        for lane in numbers.iter().map(narrow) {
+            if let Some(state) = self.table.get_as_stored(lane)
+                && state.name.is_deferred
+            {
                 let is_paused = state.awaits_arrival || self.exists(&state.name.to_regular());
                 self.table.put(lane, &QueueLane { is_paused, ..state });
             }
+
             let Some(state) = self.get(lane) else { continue };
             self.update_indexes(lane, LaneSummary::default(), state.summary(self.generation()));
             self.active.scheduler.load_lane(lane, &state);
         }
+
         let mut last_tenant = None;
-        for lane in lanes() {
+        for lane in numbers.iter().map(narrow) {
             let Some(state) = self.get(lane) else { continue };
             // In a FIFO queue all lanes have one tenant, which need not be added each time.
             let tenant = Some(state.name.tenant_key());
-            if std::mem::replace(&mut last_tenant, tenant) != tenant {
+            if tenant != last_tenant {
+                last_tenant = tenant;
                 self.active.scheduler.load_tenant(self.table.first_of_tenant(lane, &state));
             }
         }

@@ -20,7 +20,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use tercet_machine::{Count as _, DecodeError, Key, Layout, Rows};
+use tercet_machine::{Count as _, DecodeError, Layout, Rows};
 
 use crate::collections::packed_map::{PackedMap, narrow};
 use crate::collections::range_set::RangeSet;
@@ -29,6 +29,7 @@ use crate::limits::{MAX_PAGE_PIECES, PAGE};
 use crate::model::ids::{MessageId, QueueId};
 use crate::model::position::split_position;
 use crate::storage::keys::{self, pack_of, pack_start};
+use crate::storage::pages::{RangesRow, offset, page_of, page_span, write_ranges};
 
 const WORD_BITS: usize = 64;
 
@@ -69,7 +70,8 @@ struct Pages {
 
 impl Pages {
     fn key(page: u64) -> [u64; 2] {
-        let [lane, number] = split_position(page_span(page).0);
+        let (page_start, _) = page_span(page);
+        let [lane, number] = split_position(page_start);
         [lane, page_of(number)]
     }
 
@@ -107,7 +109,7 @@ impl IndexedRun {
     /// As much of a run that begins at `seq` as is in its first page.
     fn new(seq: u64, run: MessageRun) -> Self {
         let (_, page_end) = page_span(page_of(seq));
-        Self { seq, id: run.id, count: run.count.min(page_end.saturating_sub(seq)) }
+        Self { seq, id: run.id, count: run.count.min(page_end.minus(seq)) }
     }
 
     pub(crate) const fn positions(self) -> Range<u64> {
@@ -133,7 +135,7 @@ pub(crate) struct MessageIndex {
     dirty_ids: BTreeSet<u64>,
 }
 
-/// The index of the word that holds the bit for `offset`, and the mask of that bit.
+/// The index of the word that contains the bit for `offset`, and the mask of that bit.
 fn word_and_mask(offset: u16) -> (usize, u64) {
     let offset = usize::from(offset);
     (offset.wrapping_div(WORD_BITS), 1 << offset.wrapping_rem(WORD_BITS))
@@ -143,13 +145,24 @@ impl PackedBitmap {
     /// A bitmap in which all bits before `offset` have the value `is_set`.
     fn filled_before(offset: u16, is_set: bool) -> Self {
         let mut bitmap = Self(vec![0; MAX_PAGE_PIECES / WORD_BITS]);
-        (0..offset).filter(|_| is_set).for_each(|before| bitmap.set(before));
+        if is_set {
+            for before in 0..offset {
+                bitmap.set(before);
+            }
+        }
         bitmap
     }
 
     fn has(&self, offset: u16) -> bool {
         let (word, mask) = word_and_mask(offset);
         self.0.get(word).is_some_and(|word| word & mask != 0)
+    }
+
+    /// Whether any message of `pack` is packed. This is the bitmap of `page`.
+    fn has_any_of_pack(&self, page: u64, pack: u64) -> bool {
+        let start = offset(page, pack_start(pack));
+        let end = offset(page, pack_start(pack.plus(1)));
+        (start..end).any(|offset| self.has(offset))
     }
 
     fn set(&mut self, offset: u16) {
@@ -166,19 +179,19 @@ impl MessageIndex {
         (self.ready.ranges(), self.ids.run_count())
     }
 
-    /// The first ready position within `from..to`.
-    pub(crate) fn first_ready(&self, (from, to): (u64, u64)) -> Option<u64> {
-        self.ready.first_from(from).filter(|seq| *seq < to)
+    /// The first ready position within `seqs`.
+    pub(crate) fn first_ready(&self, seqs: Range<u64>) -> Option<u64> {
+        self.ready.first_from(seqs.start).filter(|seq| *seq < seqs.end)
     }
 
-    /// Up to `count` ready positions within `from..to`, in order.
-    pub(crate) fn list_ready(&self, (from, to): (u64, u64), count: usize) -> Vec<u64> {
-        self.ready.list((from, to), count)
+    /// Up to `count` ready positions within `seqs`, in order.
+    pub(crate) fn list_ready(&self, seqs: Range<u64>, count: usize) -> Vec<u64> {
+        self.ready.list(seqs.start, seqs.end, count)
     }
 
-    /// Number of ready positions within `from..to`.
-    pub(crate) fn count_ready(&self, (from, to): (u64, u64)) -> u64 {
-        self.ready.count_within(from, to)
+    /// Number of ready positions within `seqs`.
+    pub(crate) fn count_ready(&self, seqs: Range<u64>) -> u64 {
+        self.ready.count_within(seqs.start, seqs.end)
     }
 
     pub(crate) fn is_ready(&self, seq: u64) -> bool {
@@ -187,9 +200,7 @@ impl MessageIndex {
 
     /// The message at `seq`. Invariant: there is one.
     pub(crate) fn id(&self, seq: u64) -> MessageId {
-        let id = self.ids.get(seq);
-        assert!(id.is_some(), "the position has a message");
-        id.unwrap_or_default()
+        self.ids.get(seq).expect("the position has a message")
     }
 
     /// The message at `seq` and those that continue it, `max_count` at most. Invariant: there is one.
@@ -242,17 +253,14 @@ impl MessageIndex {
 
     /// Adds messages at the new positions from `seq` on, and makes them ready.
     pub(crate) fn append(&mut self, seq: u64, run: MessageRun, is_packed: bool) {
-        let end = seq.saturating_add(run.count);
+        let end = seq.plus(run.count);
         self.ids.push(seq, run);
         self.make_ready(seq, end);
 
-        for page in page_of(seq)..=page_of(end.saturating_sub(1)) {
+        for page in page_of(seq)..=page_of(end.minus(1)) {
             let (from, to) = page_span(page);
-            self.add_to_page(
-                page,
-                offset(page, seq.max(from))..offset(page, end.min(to)),
-                is_packed,
-            );
+            let offsets = offset(page, seq.max(from))..offset(page, end.min(to));
+            self.add_to_page(page, offsets, is_packed);
         }
     }
 
@@ -262,8 +270,9 @@ impl MessageIndex {
         if summary.count == 0 {
             summary.packing = packing;
         }
-        summary.count = summary.count.saturating_add(narrow(offsets.len() as u64));
+        summary.count.increase(narrow(offsets.len() as u64));
 
+        // From now on the page has both kinds of messages, and needs a bitmap.
         if summary.packing != packing {
             let were_packed = summary.packing == Packing::All;
             summary.packing = Packing::Some;
@@ -283,14 +292,14 @@ impl MessageIndex {
     /// Makes the positions `start..end` of messages that were leased or retained ready again.
     pub(crate) fn make_ready(&mut self, start: u64, end: u64) {
         self.ready.insert(start, end);
-        self.dirty_ready.extend(page_of(start)..=page_of(end.saturating_sub(1)));
+        self.dirty_ready.extend(page_of(start)..=page_of(end.minus(1)));
     }
 
-    /// Takes the first `count` positions within `from..to` out of the ready set.
-    pub(crate) fn take_ready(&mut self, (from, to): (u64, u64), count: usize) -> Vec<u64> {
-        let seqs = self.ready.take(from, to, count);
-        self.dirty_ready.extend(seqs.iter().map(|seq| page_of(*seq)));
-        seqs
+    /// Takes the first `count` positions within `seqs` out of the ready set.
+    pub(crate) fn take_ready(&mut self, seqs: Range<u64>, count: usize) -> Vec<u64> {
+        let taken = self.ready.take(seqs.start, seqs.end, count);
+        self.dirty_ready.extend(taken.iter().map(|seq| page_of(*seq)));
+        taken
     }
 
     /// Removes messages that are not ready. If they were the last of their page, returns the packs whose
@@ -298,8 +307,7 @@ impl MessageIndex {
     pub(crate) fn remove(&mut self, run: IndexedRun) -> Vec<u64> {
         let page = page_of(run.seq);
         let PageSummary { count, packing } = self.pages.get(page);
-        let mut left = u64::from(count);
-        left.decrease(run.count);
+        let left = u64::from(count).minus(run.count);
         if left > 0 {
             self.pages.put(page, PageSummary { count: narrow(left), packing });
             return Vec::new();
@@ -312,19 +320,21 @@ impl MessageIndex {
     /// Forgets a page without messages. Returns its packs that have rows.
     fn remove_page(&mut self, page: u64, packing: Packing) -> Vec<u64> {
         let (from, to) = page_span(page);
-        let (bitmap, ends) = (self.bitmaps.remove(&page), self.ids.first_and_last(from, to));
+        let bitmap = self.bitmaps.remove(&page);
+        let ends = self.ids.first_and_last(from, to);
         self.ids.remove_range(from, to);
         self.dirty_ids.insert(page);
-        let Some((first, last)) = ends.filter(|_| packing != Packing::None) else {
+
+        if packing == Packing::None {
             return Vec::new();
-        };
-        let has_row = |pack: &u64| {
-            let (start, end) = (pack_start(*pack), pack_start(pack.saturating_add(1)));
-            bitmap.as_ref().is_none_or(|bitmap| {
-                (offset(page, start)..offset(page, end)).any(|offset| bitmap.has(offset))
-            })
-        };
-        (pack_of(first)..=pack_of(last)).filter(has_row).collect()
+        }
+        let Some((first, last)) = ends else { return Vec::new() };
+
+        let packs = pack_of(first)..=pack_of(last);
+        match bitmap {
+            Some(bitmap) => packs.filter(|pack| bitmap.has_any_of_pack(page, *pack)).collect(),
+            None => packs.collect(),
+        }
     }
 
     /// Writes the changed pages.
@@ -332,19 +342,25 @@ impl MessageIndex {
         for page in std::mem::take(&mut self.dirty_ready) {
             write_ranges(&self.ready, page, keys::ready(queue, page), rows);
         }
+
         for page in std::mem::take(&mut self.dirty_ids) {
-            let (from, to) = page_span(page);
-            let run = |(seq, run): (u64, MessageRun)| IdRun {
-                start: offset(page, seq),
-                count: u16::try_from(run.count).unwrap_or(u16::MAX),
-                first: run.id,
-            };
-            let packing = self.pages.get(page).packing;
-            let bitmap = self.bitmaps.get(&page).cloned();
-            let row =
-                IdsRow { packing, bitmap, runs: self.ids.within(from, to).map(run).collect() };
+            let row = self.ids_row(page);
             let key = keys::ids(queue, page);
             if row.runs.is_empty() { rows.delete(key) } else { rows.put(key, row.to_bytes()) }
+        }
+    }
+
+    fn ids_row(&self, page: u64) -> IdsRow {
+        let (from, to) = page_span(page);
+        let runs = self.ids.within(from, to).map(|(seq, run)| IdRun {
+            start: offset(page, seq),
+            count: u16::try_from(run.count).unwrap_or(u16::MAX),
+            first: run.id,
+        });
+        IdsRow {
+            packing: self.pages.get(page).packing,
+            bitmap: self.bitmaps.get(&page).cloned(),
+            runs: runs.collect(),
         }
     }
 
@@ -357,7 +373,7 @@ impl MessageIndex {
         let ranges = row.positions(page)?;
         for (start, end) in &ranges {
             self.ready.insert(*start, *end);
-            self.count_loaded_messages(page, end.saturating_sub(*start));
+            self.count_loaded_messages(page, end.minus(*start));
         }
         Ok(ranges)
     }
@@ -367,13 +383,18 @@ impl MessageIndex {
         if row.bitmap.as_ref().is_some_and(|bitmap| bitmap.0.len() > MAX_PAGE_PIECES / WORD_BITS) {
             return Err(DecodeError::Invalid("bitmap"));
         }
-        let page_start = page_span(page).0;
-        let mut previous_end = 0;
+
         self.pages.put(page, PageSummary { packing: row.packing, ..self.pages.get(page) });
-        self.bitmaps.extend(row.bitmap.map(|bitmap| (page, bitmap)));
+        if let Some(bitmap) = row.bitmap {
+            self.bitmaps.insert(page, bitmap);
+        }
+
+        let (page_start, _) = page_span(page);
+        let mut previous_end = 0;
         for IdRun { start, count, first } in row.runs {
-            let (start, count) = (u64::from(start), u64::from(count));
-            let end = start.saturating_add(count);
+            let start = u64::from(start);
+            let count = u64::from(count);
+            let end = start.plus(count);
             if start < previous_end || count == 0 || end > PAGE {
                 return Err(DecodeError::Invalid("run of ids"));
             }
@@ -390,61 +411,12 @@ impl MessageIndex {
         self.ids.get(seq).is_some() && !self.ready.contains(seq)
     }
 
-    /// Adds `count` loaded messages to the message count of a page.
+    /// Adds `count` loaded messages to the message count of a page. Damaged rows may claim any number.
     pub(crate) fn count_loaded_messages(&mut self, page: u64, count: u64) {
         let mut summary = self.pages.get(page);
         summary.count = summary.count.saturating_add(u16::try_from(count).unwrap_or(u16::MAX));
         self.pages.put(page, summary);
     }
-}
-
-/// The page of a position.
-pub(crate) const fn page_of(seq: u64) -> u64 {
-    seq.wrapping_div(PAGE)
-}
-
-/// The first position of a page, and the first position after it.
-pub(crate) const fn page_span(page: u64) -> (u64, u64) {
-    let from = page.saturating_mul(PAGE);
-    (from, from.saturating_add(PAGE))
-}
-
-/// The offset of `seq`, which is in `page` or directly after it.
-fn offset(page: u64, seq: u64) -> u16 {
-    u16::try_from(seq.saturating_sub(page_span(page).0)).unwrap_or(u16::MAX)
-}
-
-/// The ranges of positions of one page, as offsets: start, end.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct RangesRow(Vec<(u16, u16)>);
-
-tercet_machine::layout!(struct RangesRow(list), version = 1);
-
-impl RangesRow {
-    /// The ranges as positions. Errors: they are not in order, or not within `page`.
-    pub(crate) fn positions(&self, page: u64) -> Result<Vec<(u64, u64)>, DecodeError> {
-        let page_start = page_span(page).0;
-        let mut previous_end = None;
-        let mut ranges = Vec::with_capacity(self.0.len());
-        for (start, end) in &self.0 {
-            let is_in_order = previous_end.is_none_or(|previous_end| previous_end < start);
-            if !is_in_order || start >= end || u64::from(*end) > PAGE {
-                return Err(DecodeError::Invalid("range of positions"));
-            }
-            previous_end = Some(end);
-            let position = |offset: u16| page_start.saturating_add(u64::from(offset));
-            ranges.push((position(*start), position(*end)));
-        }
-        Ok(ranges)
-    }
-}
-
-/// Writes the ranges of a page, or deletes its row if there are none.
-pub(crate) fn write_ranges(set: &RangeSet, page: u64, key: Key, rows: &mut Rows) {
-    let (from, to) = page_span(page);
-    let offsets = |(start, end)| (offset(page, start), offset(page, end));
-    let row = RangesRow(set.within(from, to).map(offsets).collect());
-    if row.0.is_empty() { rows.delete(key) } else { rows.put(key, row.to_bytes()) }
 }
 
 /// Consecutive positions with consecutive ids.

@@ -2,7 +2,7 @@
 //!
 //! A limit has a *subject*: the queue, or one tenant. The tenant of a message without one is its
 //! message group, because SQS's `MessageGroupId` names either. A tenant that may not get another
-//! message is *throttled*: the scheduler leaves it out, so it costs the other tenants nothing.
+//! message is *throttled*: the scheduler skips it, so it costs the other tenants nothing.
 
 pub(crate) mod windows;
 
@@ -39,10 +39,19 @@ struct SubjectLimits {
     is_paused: bool,
 }
 
+/// How many more deliveries one limit allows.
+#[derive(Clone, Copy, Debug)]
+struct Allowance {
+    remaining: u64,
+    limit: ReachedLimit,
+}
+
 /// What [`Throttle`] keeps in the row of counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct ThrottleSummary {
+    #[bilrost(1)]
     set_back_ms: u64,
+    #[bilrost(2)]
     outdated_from: Option<NameHash>,
 }
 
@@ -54,7 +63,7 @@ pub(crate) struct Throttle {
     tenant_limits: SubjectLimits,
     /// Those of the whole queue, and of [`crate::Attributes::tenants`].
     own_limits: BTreeMap<NameHash, SubjectLimits>,
-    /// The leases that consumers hold, by subject. Tenants count only if they have limits.
+    /// The number of consumers' leases, by subject. Tenants count only if they have limits.
     in_flight: BTreeMap<NameHash, u64>,
     windows: RateWindows,
     /// The windows from this subject on may still have a former rate of the tenants.
@@ -80,7 +89,7 @@ impl Throttle {
 
     /// Whether any tenant may be throttled. After its limit was removed, that lasts until a tick has
     /// updated its window.
-    pub(crate) const fn may_hold_back_tenants(&self) -> bool {
+    pub(crate) const fn may_throttle_tenants(&self) -> bool {
         self.has_tenant_limits || self.outdated_from.is_some()
     }
 
@@ -95,17 +104,21 @@ impl Throttle {
 
     /// When [`Self::step`] has work next.
     pub(crate) fn next_due(&self) -> Option<TimestampMs> {
-        self.outdated_from.map(|_| TimestampMs(0)).or_else(|| self.windows.next_due())
+        if self.outdated_from.is_some() {
+            return Some(TimestampMs(0));
+        }
+        self.windows.next_due()
     }
 
     /// How many more messages a subject may get now.
     pub(crate) fn headroom(&self, subject: NameHash) -> u64 {
-        self.tightest_limit(subject).map_or(u64::MAX, |(room, _)| room)
+        self.tightest_limit(subject).map_or(u64::MAX, |tightest| tightest.remaining)
     }
 
     /// The limit of a subject that allows no further delivery, if there is one.
     pub(crate) fn reached_limit(&self, subject: NameHash) -> Option<ReachedLimit> {
-        self.tightest_limit(subject).filter(|(room, _)| *room == 0).map(|(_, limit)| limit)
+        let tightest = self.tightest_limit(subject)?;
+        if tightest.remaining == 0 { Some(tightest.limit) } else { None }
     }
 
     /// All subjects that may have reached a limit. Some occur twice.
@@ -114,12 +127,13 @@ impl Throttle {
         counted.chain(self.windows.subjects_from(WHOLE_QUEUE))
     }
 
-    /// Takes over the limits of a queue. `held` has the tenant of each message that a consumer holds.
+    /// Takes the limits from the attributes of a queue, and counts its messages in flight anew.
+    /// `leased_tenants` has the tenant of each message that is leased to a consumer.
     pub(crate) fn load_limits(
         &mut self,
         attributes: &Attributes,
         hash_key: u64,
-        held: impl Iterator<Item = NameHash>,
+        leased_tenants: impl Iterator<Item = NameHash>,
     ) {
         self.has_tenant_limits = attributes.has_tenant_limits();
         self.tenant_limits = SubjectLimits {
@@ -127,6 +141,7 @@ impl Throttle {
             rate: attributes.tenant_max_rate,
             is_paused: false,
         };
+
         self.own_limits.clear();
         for (name, own) in &attributes.tenants {
             let limits = SubjectLimits {
@@ -136,14 +151,16 @@ impl Throttle {
             };
             self.own_limits.insert(NameHash::new(hash_key, name), limits);
         }
+
         let of_queue = SubjectLimits {
             max_in_flight: attributes.max_in_flight,
             rate: attributes.max_rate,
             is_paused: attributes.is_paused,
         };
         self.own_limits.insert(WHOLE_QUEUE, of_queue);
+
         self.in_flight.clear();
-        for tenant in held {
+        for tenant in leased_tenants {
             for subject in self.subjects_of(tenant) {
                 self.count_in_flight(subject, 1, true);
             }
@@ -156,14 +173,18 @@ impl Throttle {
         &mut self,
         attributes: &Attributes,
         hash_key: u64,
-        held: impl Iterator<Item = NameHash>,
+        leased_tenants: impl Iterator<Item = NameHash>,
     ) -> Vec<NameHash> {
         let former_rate = self.tenant_limits.rate;
         let mut changed: Vec<NameHash> = self.own_limits.keys().copied().collect();
         changed.extend(self.in_flight.keys());
-        self.load_limits(attributes, hash_key, held);
+
+        self.load_limits(attributes, hash_key, leased_tenants);
         changed.extend(self.own_limits.keys().chain(self.in_flight.keys()));
-        changed.iter().for_each(|subject| self.change_window(*subject, |_| {}));
+        for subject in &changed {
+            self.update_window_rate(*subject);
+        }
+
         if self.tenant_limits.rate != former_rate {
             self.outdated_from = Some(WHOLE_QUEUE);
             changed.append(&mut self.update_outdated_windows());
@@ -174,17 +195,19 @@ impl Throttle {
     /// The subjects whose limits apply to a message of `tenant`, which may be the empty name.
     pub(crate) fn subjects_of(&self, tenant: NameHash) -> impl Iterator<Item = NameHash> + use<> {
         let is_limited = self.has_tenant_limits && tenant != WHOLE_QUEUE;
-        is_limited.then_some(tenant).into_iter().chain([WHOLE_QUEUE])
+        let limited_tenant = if is_limited { Some(tenant) } else { None };
+        limited_tenant.into_iter().chain([WHOLE_QUEUE])
     }
 
-    /// Counts messages as held by a consumer, or as no longer held.
-    pub(crate) fn count_in_flight(&mut self, subject: NameHash, messages: u64, is_held: bool) {
+    /// Counts messages as leased to a consumer, or as no longer leased.
+    pub(crate) fn count_in_flight(&mut self, subject: NameHash, messages: u64, is_leased: bool) {
         let count = self.in_flight.entry(subject).or_default();
-        if is_held {
-            *count = count.saturating_add(messages);
+        if is_leased {
+            count.increase(messages);
         } else {
             count.decrease(messages);
         }
+
         if *count == 0 {
             self.in_flight.remove(&subject);
         }
@@ -214,9 +237,15 @@ impl Throttle {
     /// Visits a limited number of the windows that are due or outdated. Returns their subjects, or
     /// `None` if nothing was due.
     pub(crate) fn step(&mut self, now: TimestampMs) -> Option<Vec<NameHash>> {
-        self.next_due().filter(|due| *due <= now)?;
+        if self.next_due()? > now {
+            return None;
+        }
+
         let mut subjects = self.windows.list_due(now, max_lanes_per_step());
-        subjects.iter().for_each(|subject| self.end_slots(*subject, now));
+        for subject in &subjects {
+            self.end_slots(*subject, now);
+        }
+
         subjects.append(&mut self.update_outdated_windows());
         Some(subjects)
     }
@@ -229,7 +258,8 @@ impl Throttle {
     /// Removes a limited number of windows, because the queue is migrated or deleted.
     pub(crate) fn take_windows(&mut self) -> Vec<RateWindow> {
         let subjects = self.windows.subjects_from(WHOLE_QUEUE).take(max_lanes_per_step());
-        let taken: Vec<RateWindow> = subjects.filter_map(|it| self.windows.get(it)).collect();
+        let taken: Vec<RateWindow> =
+            subjects.filter_map(|subject| self.windows.get(subject)).collect();
         for window in &taken {
             self.windows.put(RateWindow::new(window.subject(), window.rate()));
         }
@@ -254,39 +284,70 @@ impl Throttle {
         self.own_limits.get(&subject).copied().unwrap_or(self.tenant_limits)
     }
 
-    /// The limit that leaves a subject the least room, and that room.
-    fn tightest_limit(&self, subject: NameHash) -> Option<(u64, ReachedLimit)> {
-        let SubjectLimits { max_in_flight, rate, is_paused } = self.limits_of(subject);
-        let by_pause = is_paused.then_some((0, ReachedLimit::Paused));
-        let by_count = (max_in_flight > 0).then(|| {
-            let in_flight = self.in_flight.get(&subject).copied().unwrap_or(0);
-            let room = u64::from(max_in_flight).saturating_sub(in_flight);
-            (room, ReachedLimit::InFlight(max_in_flight))
-        });
-        let window = self.windows.get(subject).unwrap_or_else(|| RateWindow::new(subject, rate));
-        let by_rate = (window.rate().count > 0).then(|| {
-            let room = u64::from(window.rate().count).saturating_sub(window.count());
-            (room, ReachedLimit::Rate(window.rate(), window.due().unwrap_or_default()))
-        });
-        [by_pause, by_count, by_rate].into_iter().flatten().min_by_key(|(room, _)| *room)
+    /// The limit that allows a subject the fewest further deliveries.
+    fn tightest_limit(&self, subject: NameHash) -> Option<Allowance> {
+        let limits = self.limits_of(subject);
+        if limits.is_paused {
+            return Some(Allowance { remaining: 0, limit: ReachedLimit::Paused });
+        }
+
+        let by_count = self.in_flight_allowance(subject, limits.max_in_flight);
+        let by_rate = self.rate_allowance(subject, limits.rate);
+        by_count.into_iter().chain(by_rate).min_by_key(|allowance| allowance.remaining)
     }
 
-    /// Changes the window of a subject, and gives it the present rate.
+    fn in_flight_allowance(&self, subject: NameHash, max_in_flight: u32) -> Option<Allowance> {
+        if max_in_flight == 0 {
+            return None;
+        }
+
+        // The limit may have been lowered below what is in flight.
+        let in_flight = self.in_flight.get(&subject).copied().unwrap_or(0);
+        let remaining = u64::from(max_in_flight).saturating_sub(in_flight);
+        Some(Allowance { remaining, limit: ReachedLimit::InFlight(max_in_flight) })
+    }
+
+    /// A window that exists applies its own rate, until a tick has updated it to `rate`.
+    fn rate_allowance(&self, subject: NameHash, rate: Rate) -> Option<Allowance> {
+        let window = self.window_or_empty(subject, rate);
+        if window.rate().count == 0 {
+            return None;
+        }
+
+        let remaining = u64::from(window.rate().count).saturating_sub(window.count());
+        let limit = ReachedLimit::Rate(window.rate(), window.due().unwrap_or_default());
+        Some(Allowance { remaining, limit })
+    }
+
+    fn window_or_empty(&self, subject: NameHash, rate: Rate) -> RateWindow {
+        self.windows.get(subject).unwrap_or_else(|| RateWindow::new(subject, rate))
+    }
+
+    /// Changes the window of a subject, and gives it the current rate.
     fn change_window(&mut self, subject: NameHash, change: impl FnOnce(&mut RateWindow)) {
         let rate = self.limits_of(subject).rate;
-        let mut window =
-            self.windows.get(subject).unwrap_or_else(|| RateWindow::new(subject, rate));
+        let mut window = self.window_or_empty(subject, rate);
         window.set_rate(rate);
         change(&mut window);
         self.windows.put(window);
     }
 
+    fn update_window_rate(&mut self, subject: NameHash) {
+        self.change_window(subject, |_| {});
+    }
+
+    /// Gives the current rate to a limited number of outdated windows. Returns their subjects.
     fn update_outdated_windows(&mut self) -> Vec<NameHash> {
         let Some(from) = self.outdated_from else { return Vec::new() };
+
         let mut outdated = self.windows.subjects_from(from);
         let subjects: Vec<NameHash> = outdated.by_ref().take(max_lanes_per_step()).collect();
-        self.outdated_from = { outdated }.next();
-        subjects.iter().for_each(|subject| self.change_window(*subject, |_| {}));
+        self.outdated_from = outdated.next();
+        drop(outdated);
+
+        for subject in &subjects {
+            self.update_window_rate(*subject);
+        }
         subjects
     }
 }

@@ -20,17 +20,23 @@ use crate::storage::keys;
 /// Deliveries from the time `first` to the time `last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 struct Slot {
+    #[bilrost(1)]
     first: TimestampMs,
+    #[bilrost(2)]
     last: TimestampMs,
+    #[bilrost(3)]
     count: u32,
 }
 
 /// The recent deliveries of one subject, oldest first.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct RateWindow {
+    #[bilrost(1)]
     subject: NameHash,
+    #[bilrost(2)]
     slots: Vec<Slot>,
     /// The rate that applies to it. After a change of the limits, ticks update it.
+    #[bilrost(3)]
     rate: Rate,
 }
 
@@ -65,12 +71,15 @@ impl RateWindow {
     }
 
     pub(super) fn add_delivery(&mut self, now: TimestampMs) {
-        // A shorter period would otherwise add slots to those of the former one.
+        // The number of slots is capped. After a change to a shorter period, new slots would otherwise pile up
+        // behind those of the former one.
         let has_all_slots = self.slots.len() as u64 > RATE_SLOTS;
         let slot_ms = self.rate.period_ms().div_ceil(RATE_SLOTS);
+
         match self.slots.last_mut() {
             Some(slot) if has_all_slots || now < slot.first.plus(slot_ms) => {
                 slot.last = slot.last.max(now);
+                // A migration may have brought a slot with any count.
                 slot.count = slot.count.saturating_add(1);
             }
             _ => self.slots.push(Slot { first: now, last: now, count: 1 }),
@@ -125,8 +134,8 @@ impl RateWindow {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RateWindows {
     queue: QueueId,
-    /// How far the time was set back in all. It is added to the stored times, so that a set-back
-    /// need not visit them.
+    /// The sum of all steps by which the time was set back. Stored times include it, so that such a step
+    /// need not rewrite them.
     set_back_ms: u64,
     /// By subject and index.
     slots: PackedMap<3, 5>,
@@ -166,7 +175,8 @@ impl RateWindows {
     /// The subjects from `from` on, in order.
     pub(super) fn subjects_from(&self, from: NameHash) -> impl Iterator<Item = NameHash> {
         let [high, low] = from.to_columns();
-        let first_slots = self.slots.iter_from([high, low, 0]).filter(|([.., at], _)| *at == 0);
+        let first_slots =
+            self.slots.iter_from([high, low, 0]).filter(|([.., index], _)| *index == 0);
         first_slots.map(|([subject @ .., _], _)| NameHash::from_columns(subject))
     }
 
@@ -195,13 +205,16 @@ impl RateWindows {
     pub(super) fn load(&mut self, after: &RateWindow) -> bool {
         let before = self.stored(after.subject);
         let before = before.unwrap_or_else(|| RateWindow::new(after.subject, after.rate));
+
         for index in 0..before.slots.len().max(after.slots.len()) {
             match (before.entry(index), after.entry(index)) {
                 (old, new) if old == new => {}
                 (_, Some((key, value))) => self.slots.insert(key, value),
-                (old, None) => old.into_iter().for_each(|(key, _)| self.slots.remove(key)),
+                (Some((key, _)), None) => self.slots.remove(key),
+                (None, None) => {}
             }
         }
+
         self.by_due.replace(before.due_key(), after.due_key());
         before != *after
     }
@@ -217,17 +230,18 @@ impl RateWindows {
     }
 
     fn stored(&self, subject: NameHash) -> Option<RateWindow> {
-        let columns @ [high, low] = subject.to_columns();
+        let [high, low] = subject.to_columns();
         let entries = self.slots.iter_from([high, low, 0]);
+        let entries = entries.take_while(|(key, _)| key.starts_with(&[high, low]));
+
         let mut window = RateWindow::new(subject, Rate::default());
-        for (_, [first, length_ms, count, rate, period_s]) in
-            entries.take_while(|(key, _)| key.starts_with(&columns))
-        {
+        for (_, [first, length_ms, count, rate, period_s]) in entries {
             let first = TimestampMs(first);
             window.slots.push(Slot { first, last: first.plus(length_ms), count: narrow(count) });
             window.rate = Rate { count: narrow(rate), period_s: narrow(period_s) };
         }
-        (!window.slots.is_empty()).then_some(window)
+
+        if window.slots.is_empty() { None } else { Some(window) }
     }
 
     const fn present_time(&self, stored: TimestampMs) -> TimestampMs {

@@ -1,7 +1,7 @@
 //! Messages that were sent with a delay. They get a position only when it ends.
 //!
-//! A delay can last 400 days, and a queue can hold millions of delayed messages. So they stay on
-//! disk, sorted by lane and time. Memory holds only how many are due in each lane at each time.
+//! A delay can last 400 days, and a queue can contain millions of delayed messages. So they stay on
+//! disk, sorted by lane and time. In memory is only how many are due in each lane at each time.
 //!
 //! A purge drops all of them at once, by starting a new *generation* of keys. A count from an old
 //! generation is deleted when the first of its messages is erased.
@@ -24,25 +24,32 @@ use crate::storage::scan::{row_error, scan_rows};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct DelaySummary {
     /// The number of purges that dropped delayed messages.
+    #[bilrost(1)]
     generation: u32,
     /// Messages of earlier generations that have not been erased yet.
+    #[bilrost(2)]
     stale: u64,
+    #[bilrost(3)]
     correction: Option<DelayCorrection>,
 }
 
 /// A set-back of the time, until the delays that began at the wrong time are corrected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct DelayCorrection {
+    #[bilrost(1)]
     pub(crate) set_back: SetBack,
     /// The key from which the messages have yet to be checked. A corrected one moves before it, so
     /// none is corrected twice.
+    #[bilrost(2)]
     pub(crate) unchecked: DelayKey,
 }
 
 /// How many delays of a lane end at one time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct DelayCountRow {
+    #[bilrost(1)]
     generation: u32,
+    #[bilrost(2)]
     count: u64,
 }
 
@@ -103,6 +110,7 @@ impl Delays {
         let key = self.key_of(lane, row.enqueued, row.id);
         rows.put(keys::delayed(self.queue, key), row.to_bytes());
         rows.put(keys::delayed_by_id(self.queue, row.id.0), key.to_bytes());
+
         self.timers.add(timer_of(key), 1);
         self.dirty.insert(timer_of(key));
     }
@@ -116,6 +124,7 @@ impl Delays {
     pub(crate) fn remove(&mut self, key: DelayKey, rows: &mut Rows) {
         rows.delete(keys::delayed(self.queue, key));
         rows.delete(keys::delayed_by_id(self.queue, key.id.0));
+
         if self.is_purged(key) {
             self.summary.stale.decrease(1);
         } else {
@@ -127,7 +136,7 @@ impl Delays {
     pub(super) fn purge(&mut self) {
         let dropped = std::mem::take(&mut self.timers).len();
         if dropped > 0 {
-            self.summary.stale = self.summary.stale.saturating_add(dropped);
+            self.summary.stale.increase(dropped);
             self.summary.generation = self.summary.generation.saturating_add(1);
         }
         self.summary.correction = None;
@@ -137,25 +146,30 @@ impl Delays {
         self.summary.correction
     }
 
-    /// Ticks then correct the delays that began at the wrong time.
+    /// Records that the time was set back. Ticks then correct the delays that began at the wrong time.
     pub(crate) fn begin_correction(&mut self, set_back: SetBack) {
         let unchecked = DelayKey::first_of(self.summary.generation);
         self.summary.correction =
-            (self.len() > 0).then_some(DelayCorrection { set_back, unchecked });
+            if self.len() > 0 { Some(DelayCorrection { set_back, unchecked }) } else { None };
     }
 
     /// Continues the correction at `unchecked`, or ends it.
     pub(crate) fn advance_correction(&mut self, unchecked: Option<DelayKey>) {
-        let both = self.summary.correction.zip(unchecked);
-        self.summary.correction = both.map(|(it, unchecked)| DelayCorrection { unchecked, ..it });
+        self.summary.correction = match (self.summary.correction, unchecked) {
+            (Some(correction), Some(unchecked)) => {
+                Some(DelayCorrection { unchecked, ..correction })
+            }
+            _ => None,
+        };
     }
 
     /// What the last due time of a message group will be once it is corrected.
     pub(crate) fn corrected(&self, lane: u32, due: TimestampMs) -> TimestampMs {
-        let pending = self.summary.correction.filter(|DelayCorrection { set_back, unchecked }| {
-            (lane, due) >= (unchecked.lane, unchecked.due) && set_back.is_near(due)
-        });
-        pending.map_or(due, |correction| correction.set_back.correct(due))
+        let Some(DelayCorrection { set_back, unchecked }) = self.summary.correction else {
+            return due;
+        };
+        let is_unchecked = (lane, due) >= (unchecked.lane, unchecked.due);
+        if is_unchecked && set_back.is_near(due) { set_back.correct(due) } else { due }
     }
 
     /// Up to `count` messages that are due at `now`. Lanes take turns, and each keeps its order.
@@ -170,8 +184,9 @@ impl Delays {
         for (lane, lanes_left) in with_number_left(lanes) {
             let Some(first) = self.timers.of_lane(lane).next() else { continue };
             let from = self.first_key_of(first);
-            let share = share_of(count.saturating_sub(due.len()), lanes_left);
-            due.append(&mut self.list(rows, from, DelayKey { due: now.plus(1), ..from }, share)?);
+            let to = DelayKey { due: now.plus(1), ..from };
+            let share = share_of(count.minus(due.len()), lanes_left);
+            due.append(&mut self.list(rows, from, to, share)?);
         }
         Ok(due)
     }
@@ -182,7 +197,8 @@ impl Delays {
         rows: &dyn RowSource,
         count: usize,
     ) -> Result<Vec<DelayKey>, StoreFailure> {
-        self.first_key().map_or(Ok(Vec::new()), |from| self.list(rows, from, self.end_key(), count))
+        let Some(from) = self.first_key() else { return Ok(Vec::new()) };
+        self.list(rows, from, self.end_key(), count)
     }
 
     /// Up to `count` purged messages.
@@ -201,9 +217,14 @@ impl Delays {
         from: DelayKey,
         count: usize,
     ) -> Result<Vec<(DelayKey, MessageRow)>, StoreFailure> {
+        if count == 0 {
+            return Ok(Vec::new());
+        }
+        let Some(first) = self.first_key() else { return Ok(Vec::new()) };
+
+        let from = keys::delayed(self.queue, from.max(first));
+        let to = keys::delayed(self.queue, self.end_key());
         let mut messages = Vec::new();
-        let Some(first) = self.first_key().filter(|_| count > 0) else { return Ok(messages) };
-        let [from, to] = [from.max(first), self.end_key()].map(|it| keys::delayed(self.queue, it));
         if from < to {
             scan_rows(rows, &from, &to, |key, value| {
                 let row = MessageRow::from_bytes(&Bytes::copy_from_slice(value))?;
@@ -220,13 +241,17 @@ impl Delays {
         rows: &dyn RowSource,
         id: MessageId,
     ) -> Result<Option<DelayKey>, StoreFailure> {
+        if self.len() == 0 {
+            return Ok(None);
+        }
+
         let by_id = keys::delayed_by_id(self.queue, id.0);
-        let row = if self.len() > 0 { rows.get(&by_id)? } else { None };
-        let key = row.map(|row| DelayKey::from_bytes(&row)).transpose();
-        Ok(key.map_err(|error| row_error(&by_id, error))?.filter(|key| !self.is_purged(*key)))
+        let Some(row) = rows.get(&by_id)? else { return Ok(None) };
+        let key = DelayKey::from_bytes(&row).map_err(|error| row_error(&by_id, error))?;
+        if self.is_purged(key) { Ok(None) } else { Ok(Some(key)) }
     }
 
-    /// A lower bound of the keys. A scan that begins there passes few deleted rows.
+    /// A lower bound of the keys. A scan that begins there has to skip few deleted rows.
     fn first_key(&self) -> Option<DelayKey> {
         self.timers.iter_from(Timer::default()).next().map(|first| self.first_key_of(first))
     }
@@ -239,6 +264,7 @@ impl Delays {
         DelayKey::first_of(self.summary.generation.saturating_add(1))
     }
 
+    /// The first `count` keys within `from..to`.
     fn list(
         &self,
         rows: &dyn RowSource,
@@ -246,14 +272,17 @@ impl Delays {
         to: DelayKey,
         count: usize,
     ) -> Result<Vec<DelayKey>, StoreFailure> {
-        let mut found = Vec::new();
-        if count > 0 {
-            let [from, to] = [from, to].map(|key| keys::delayed(self.queue, key));
-            scan_rows(rows, &from, &to, |key, _| {
-                found.push(keys::read_delayed(key)?);
-                Ok(found.len() < count)
-            })?;
+        if count == 0 {
+            return Ok(Vec::new());
         }
+
+        let from = keys::delayed(self.queue, from);
+        let to = keys::delayed(self.queue, to);
+        let mut found = Vec::new();
+        scan_rows(rows, &from, &to, |key, _| {
+            found.push(keys::read_delayed(key)?);
+            Ok(found.len() < count)
+        })?;
         Ok(found)
     }
 

@@ -1,10 +1,10 @@
-//! Everything that waits: for a time, or for a dead-letter queue. No consumer holds these messages,
-//! so they are not in flight, and no limit but that of the queue's size applies to them.
+//! Everything that waits: for a time, or for a dead-letter queue. These messages are not leased,
+//! so they are not in flight, and only the limit on the queue's size applies to them.
 //!
 //! | message | waits for | has a position | part |
 //! |---|---|---|---|
 //! | sent with a delay or a date | that time | no | `delays` |
-//! | in backoff, or released with a delay | that time | yes | `parked` |
+//! | in backoff, or nacked with a delay | that time | yes | `parked` |
 //! | a dead letter | its dead-letter queue | yes | `parked` |
 
 pub(crate) mod delays;
@@ -19,7 +19,9 @@ use crate::parts::waiting::parked::{ParkedMessages, ParkedSummary};
 /// What [`Waiting`] keeps in the row of counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct WaitingSummary {
+    #[bilrost(1)]
     delays: DelaySummary,
+    #[bilrost(2)]
     parked: ParkedSummary,
 }
 

@@ -1,12 +1,14 @@
 //! *Parked* messages keep their positions, but are neither ready nor in flight. So a message in
 //! backoff still blocks its message group, and returns to its place.
 //!
-//! Each has a row. Memory holds a packed index of about twelve bytes for each, because an ack or a
+//! Each has a row. They also have a packed index in memory, of about twelve bytes each, because an ack or a
 //! receive reads no rows.
 //!
 //! A purge only forgets the timers. The positions stay until ticks erase their messages.
 
-use tercet_machine::{Layout as _, Rows, Tagged, TimestampMs};
+use std::ops::Range;
+
+use tercet_machine::{Count as _, Layout as _, Rows, Tagged, TimestampMs};
 
 use crate::collections::packed_map::PackedMap;
 use crate::collections::shares::{share_of, with_number_left};
@@ -20,8 +22,10 @@ use crate::storage::keys;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Parking {
     /// Whether it waits for the dead-letter queue, and not for a time.
+    #[bilrost(1)]
     pub is_dead_letter: bool,
     /// When its wait ends, or since when it is a dead letter.
+    #[bilrost(2)]
     pub time: TimestampMs,
 }
 
@@ -45,8 +49,9 @@ impl Parking {
 /// What [`ParkedMessages`] keeps in the row of counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct ParkedSummary {
-    /// How far the time was set back in all. It is added to the stored times, so that a set-back
-    /// need not visit them.
+    /// The sum of all steps by which the time was set back. Stored times include it, so that such a step
+    /// need not rewrite them.
+    #[bilrost(1)]
     set_back_ms: u64,
 }
 
@@ -97,13 +102,16 @@ impl ParkedMessages {
     pub(crate) fn get(&self, seq: u64) -> Option<Parking> {
         let stored = self.stored(seq)?;
         let is_purged = self.index_of(stored).count_of(stored.timer(seq)) == 0;
-        (!is_purged).then(|| Parking { time: self.present_time(stored.time), ..stored })
+        if is_purged {
+            return None;
+        }
+        Some(Parking { time: self.present_time(stored.time), ..stored })
     }
 
-    /// The positions within `from..to` in order, with those of purged messages.
-    pub(crate) fn within(&self, (from, to): (u64, u64)) -> impl Iterator<Item = u64> {
-        let all = self.by_position.iter_from(split_position(from));
-        all.map(|(position, _)| join_position(position)).take_while(move |seq| *seq < to)
+    /// The positions within `seqs` in order, with those of purged messages.
+    pub(crate) fn within(&self, seqs: Range<u64>) -> impl Iterator<Item = u64> {
+        let all = self.by_position.iter_from(split_position(seqs.start));
+        all.map(|(position, _)| join_position(position)).take_while(move |seq| *seq < seqs.end)
     }
 
     /// The lanes with parked messages. A lane may occur twice.
@@ -116,15 +124,22 @@ impl ParkedMessages {
         &self,
         last: Option<(u64, Parking)>,
     ) -> impl Iterator<Item = (u64, Parking)> {
-        let next = last.map_or_else(Timer::default, |(seq, parking)| {
+        let mut next = Timer::default();
+        let mut is_past_dead_letters = false;
+        if let Some((seq, parking)) = last {
             let last = Parking { time: self.stored_time(parking.time), ..parking }.timer(seq);
-            Timer { number: last.number.saturating_add(1), ..last }
-        });
-        let is_past_dead_letters = last.is_some_and(|(_, parking)| !parking.is_dead_letter);
-        let dead_letters = self.dead_letters.iter_from(next);
-        let dead_letters = dead_letters.take_while(move |_| !is_past_dead_letters);
-        let timers =
-            self.timers.iter_from(if is_past_dead_letters { next } else { Timer::default() });
+            next = Timer { number: last.number.plus(1), ..last };
+            is_past_dead_letters = !parking.is_dead_letter;
+        }
+
+        let (dead_letters, first_timer) = if is_past_dead_letters {
+            (None, next)
+        } else {
+            (Some(self.dead_letters.iter_from(next)), Timer::default())
+        };
+        let dead_letters = dead_letters.into_iter().flatten();
+        let timers = self.timers.iter_from(first_timer);
+
         dead_letters.chain(timers).map(position_of).filter_map(|seq| Some((seq, self.get(seq)?)))
     }
 
@@ -193,12 +208,13 @@ impl ParkedMessages {
     }
 }
 
+/// The positions of up to `count` timers that are due by `until`. Each lane gets a share of `count`.
 fn list_in_turn(index: &TimerIndex, until: TimestampMs, count: usize) -> Vec<u64> {
     let mut seqs = Vec::new();
     let lanes = index.due_lanes(until, count.min(MAX_LANES_PER_TURN));
     for (lane, lanes_left) in with_number_left(lanes) {
         let due = index.of_lane(lane).take_while(|timer| timer.due <= until);
-        let share = share_of(count.saturating_sub(seqs.len()), lanes_left);
+        let share = share_of(count.minus(seqs.len()), lanes_left);
         seqs.extend(due.take(share).map(position_of));
     }
     seqs

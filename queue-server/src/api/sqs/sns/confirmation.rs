@@ -7,8 +7,7 @@ use tercet_proto::queue::v1::UnsubscribeRequest;
 use super::{SnsParams, invalid};
 use crate::api::sqs::actions::{CALL_TIMEOUT, SqsCall, with_timeout};
 use crate::api::sqs::errors::{SqsErrorKind, SqsResult};
-use crate::api::sqs::queue_attributes::parse_bool;
-use crate::api::sqs::request::{EncodedParams, FormPairs, query_tree};
+use crate::api::sqs::request::{EncodedParams, FormPairs, parameter, query_tree};
 use crate::api::sqs::response::{EncodedResponse, SqsProtocol};
 use crate::api::sqs::throttling::paced_refusal;
 use crate::api::sqs::{Exchange, Sqs};
@@ -19,22 +18,22 @@ use crate::sns::{DEFAULT_REGION, links, topic_arn};
 
 const CONFIRM: &str = "ConfirmSubscription";
 const UNSUBSCRIBE: &str = "Unsubscribe";
-/// The name of all who follow a link, for the audit log and the load shedder.
+/// The caller name of everybody who follows a link, for the audit log and the load shedder.
 const SUBSCRIBER: &str = "subscriber";
 
 impl SqsCall<'_> {
     pub(super) async fn confirm_subscription(&self, params: SnsParams) -> SqsResult<Value> {
-        let is_authenticated =
-            params.authenticate_on_unsubscribe.get().and_then(parse_bool) == Some(true);
-        confirm(self.service, self.caller, &params, is_authenticated).await
+        confirm(self.service, self.caller, &params, params.wants_signed_unsubscribe()).await
     }
 }
 
 impl Sqs {
-    /// Whether an unsigned request follows a link. The test server takes others as ordinary calls.
+    /// Whether an unsigned request follows a link. The test server also accepts ordinary calls without a
+    /// signature, and tells them apart by their `Version`.
     pub(in crate::api::sqs) fn is_link(&self, query: &FormPairs) -> bool {
-        matches!(parameter(query, "Action"), CONFIRM | UNSUBSCRIBE)
-            && (!self.keys.accepts_any_key() || parameter(query, "Version").is_empty())
+        matches!(parameter(query, "Action"), Some(CONFIRM | UNSUBSCRIBE))
+            && (!self.keys.accepts_any_key()
+                || parameter(query, "Version").is_none_or(str::is_empty))
     }
 
     pub(in crate::api::sqs) async fn follow_link(
@@ -52,13 +51,11 @@ impl Sqs {
         }
         let _running = self.service.load_shedder().begin(&caller);
 
-        let action = parameter(exchange.query, "Action");
+        let action = parameter(exchange.query, "Action").unwrap_or_default();
         let params: SnsParams =
             EncodedParams::Query(query_tree(exchange.query.clone())?).decode()?;
         let result = match action {
-            CONFIRM
-                if params.authenticate_on_unsubscribe.get().and_then(parse_bool) == Some(true) =>
-            {
+            CONFIRM if params.wants_signed_unsubscribe() => {
                 return Err(invalid("AuthenticateOnUnsubscribe Reason: it needs a signed request"));
             }
             CONFIRM => confirm(&self.service, &caller, &params, false).await?,
@@ -76,16 +73,16 @@ impl Sqs {
             cancels: true,
             is_authenticated: false,
         };
+
         match with_timeout(CALL_TIMEOUT, service::answer_subscriber(&self.service, caller, request))
             .await
         {
             Ok(_) => Ok(()),
             Err(error) if !error.is(ServiceRefusal::LinkInvalid) => Err(error.into()),
+            // The test server does not need the token.
             Err(_) if self.keys.accepts_any_key() => {
-                let (caller, request) = (
-                    Caller::keyless(DEV_CALLER, caller.origin),
-                    UnsubscribeRequest { request: None, topic, name },
-                );
+                let caller = Caller::keyless(DEV_CALLER, caller.origin);
+                let request = UnsubscribeRequest { request: None, topic, name };
                 Ok(self.service.call(&caller, request).await.map(drop)?)
             }
             Err(_) => Err(SqsErrorKind::AccessDenied.because(
@@ -101,7 +98,8 @@ async fn confirm(
     params: &SnsParams,
     is_authenticated: bool,
 ) -> SqsResult<Value> {
-    let (topic, token) = (params.topic()?, params.token.get().unwrap_or_default());
+    let topic = params.topic()?;
+    let token = params.token.get().unwrap_or_default();
     let name = links::name_in_token(token).ok_or_else(|| invalid("Token"))?;
     let request = SubscriberRequest {
         topic: topic.clone(),
@@ -110,15 +108,13 @@ async fn confirm(
         cancels: false,
         is_authenticated,
     };
+
     match with_timeout(CALL_TIMEOUT, service::answer_subscriber(service, caller, request)).await {
-        Ok(arn) => Ok(
-            json!({"SubscriptionArn": format!("{}:{name}", topic_arn(&arn, DEFAULT_REGION, &topic))}),
-        ),
+        Ok(stored_arn) => {
+            let topic_arn = topic_arn(&stored_arn, DEFAULT_REGION, &topic);
+            Ok(json!({"SubscriptionArn": format!("{topic_arn}:{name}")}))
+        }
         Err(error) if error.is(ServiceRefusal::LinkInvalid) => Err(invalid("Token")),
         Err(error) => Err(error.into()),
     }
-}
-
-fn parameter<'a>(query: &'a FormPairs, wanted: &str) -> &'a str {
-    query.iter().find(|(name, _)| name == wanted).map_or("", |(_, value)| value)
 }

@@ -11,6 +11,7 @@ mod topic_attributes;
 mod topics;
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use futures::TryFutureExt as _;
 use serde::Deserialize;
@@ -22,13 +23,15 @@ use super::actions::{ActionFuture, SqsCall, action};
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::ids::arn_resource;
 use super::params::{Entries, Scalar, Text, texts};
+use super::queue_attributes::parse_bool;
 use super::request::EncodedParams;
 use super::response::EncodedResponse;
 use crate::service::ServiceError;
+use crate::sns::delivery_policy::PolicyError;
 use crate::sns::{ACCOUNT, metadata_key, topic_arn};
 
 const PAGE_SIZE: u32 = 100;
-/// The largest page of the service. It holds all subscriptions of a topic.
+/// The largest page of the service. All subscriptions of a topic fit into one.
 const SERVICE_PAGE_SIZE: u32 = 1_000;
 
 type Metadata = BTreeMap<String, String>;
@@ -74,26 +77,36 @@ impl SnsParams {
 
     /// The name and the value of the attribute that is set.
     fn attribute(&self) -> (&str, &str) {
-        (
-            texts(&self.attribute_names).pop().unwrap_or_default(),
-            self.attribute_value.get().unwrap_or_default(),
-        )
+        let name = texts(&self.attribute_names).pop().unwrap_or_default();
+        let value = self.attribute_value.get().unwrap_or_default();
+        (name, value)
+    }
+
+    /// Whether only a signed request may remove the subscription that is being confirmed.
+    fn wants_signed_unsubscribe(&self) -> bool {
+        self.authenticate_on_unsubscribe.get().and_then(parse_bool) == Some(true)
     }
 }
 
 /// Why an attribute is refused.
 enum AttributeError {
+    /// There is no attribute with this name.
     Name,
+    /// The value is invalid. The text is the reason in SNS's error message.
     Value(String),
 }
 
-impl<T: Into<String>> From<T> for AttributeError {
-    fn from(reason: T) -> Self {
-        Self::Value(reason.into())
+impl From<PolicyError> for AttributeError {
+    fn from(error: PolicyError) -> Self {
+        Self::value(error)
     }
 }
 
 impl AttributeError {
+    fn value(reason: impl Display) -> Self {
+        Self::Value(reason.to_string())
+    }
+
     /// The error of a call that sets one attribute.
     fn of_one(self, name: &str) -> SqsError {
         match self {
@@ -141,13 +154,20 @@ impl SqsCall<'_> {
                 );
             }
         };
+
         // The service has one error for a missing queue and a missing topic.
-        let missing = move || match self.action.ends_with("Resource") {
-            true => SqsErrorKind::TaggedTopicNotFound.because("Resource does not exist"),
-            false if self.action.ends_with("SubscriptionAttributes") => SqsError::no_subscription(),
-            false => SqsErrorKind::ResourceNotFound.because("Topic does not exist"),
-        };
-        Ok(Box::pin(action.map_err(move |error| error.or_if_no_queue(missing))))
+        Ok(Box::pin(action.map_err(move |error| error.or_if_no_queue(|| self.missing_topic()))))
+    }
+
+    /// SNS's error for a missing topic, which depends on the action.
+    fn missing_topic(&self) -> SqsError {
+        if self.action.ends_with("Resource") {
+            SqsErrorKind::TaggedTopicNotFound.because("Resource does not exist")
+        } else if self.action.ends_with("SubscriptionAttributes") {
+            SqsError::no_subscription()
+        } else {
+            SqsErrorKind::ResourceNotFound.because("Topic does not exist")
+        }
     }
 
     /// Clients ask STS for their account, to build ARNs.
@@ -158,8 +178,9 @@ impl SqsCall<'_> {
         Ok(self.encode(&json!({"Account": ACCOUNT, "UserId": self.user(), "Arn": self.user_arn()})))
     }
 
+    /// The user name that STS reports. The key id may be unchecked, so it is used only if it is a valid name.
     fn user(&self) -> &str {
-        Some(self.key_id).filter(|id| is_queue_name(id)).unwrap_or(self.caller.name())
+        if is_queue_name(self.key_id) { self.key_id } else { self.caller.name() }
     }
 
     fn user_arn(&self) -> String {
@@ -176,19 +197,16 @@ impl SqsCall<'_> {
     }
 
     fn arn_of(&self, topic: &GetTopicReply) -> String {
-        topic_arn(
-            topic.attributes.as_ref().map_or("", |attributes| attributes.arn()),
-            self.region,
-            &topic.topic,
-        )
+        let stored_arn = topic.attributes.as_ref().map_or("", |attributes| attributes.arn());
+        topic_arn(stored_arn, self.region, &topic.topic)
     }
 }
 
 fn parse_topic(parameter: &str, arn: Option<&str>) -> SqsResult<String> {
-    let topic = arn.and_then(|arn| arn_resource("sns", arn)).filter(|name| is_topic_name(name));
-    topic
-        .map(str::to_owned)
-        .ok_or_else(|| invalid(&format!("{parameter} Reason: not the ARN of a topic")))
+    match arn.and_then(|arn| arn_resource("sns", arn)) {
+        Some(name) if is_topic_name(name) => Ok(name.to_owned()),
+        _ => Err(invalid(&format!("{parameter} Reason: not the ARN of a topic"))),
+    }
 }
 
 /// An attribute from the metadata.
@@ -197,7 +215,7 @@ fn stored<'a>(metadata: &'a Metadata, name: &str) -> Option<&'a str> {
 }
 
 /// Adds an attribute to a change of metadata. An empty value removes it.
-fn store((set, remove): (&mut Metadata, &mut Vec<String>), name: &str, value: &str) {
+fn store(set: &mut Metadata, remove: &mut Vec<String>, name: &str, value: &str) {
     if value.is_empty() {
         remove.push(metadata_key(name));
     } else {
@@ -205,8 +223,8 @@ fn store((set, remove): (&mut Metadata, &mut Vec<String>), name: &str, value: &s
     }
 }
 
-/// Turns the refusal into `Ok(None)`.
-fn unless_refused<T>(
+/// Turns the expected `refusal` into `Ok(None)`.
+fn none_if_refused<T>(
     result: Result<T, ServiceError>,
     refusal: Refusal,
 ) -> Result<Option<T>, ServiceError> {

@@ -51,21 +51,23 @@ impl SqsCall<'_> {
     }
 
     pub(super) async fn publish_batch(&self, mut params: PublishParams) -> SqsResult<Value> {
-        let (topic, mut entries) =
-            (self.topic_to_publish(&params)?, params.entries.take().unwrap_or_default());
+        let topic = self.topic_to_publish(&params)?;
         let max_bytes =
             with_timeout(CALL_TIMEOUT, service::topic_size_limit(self.service, &topic)).await?;
+
+        let mut entries = params.entries.take().unwrap_or_default();
         let ids = EntryIds::take(&mut entries, self.action, |entry| &mut entry.id)?;
         let entries = entries.into_iter().map(|entry| self.parse_publication(entry, &topic));
         let entries = entries.collect::<SqsResult<Vec<_>>>()?;
         let messages: Vec<NewPublication> = entries.iter().flatten().cloned().collect();
-        check_batch_bytes(
-            messages.iter().map(|message| message_bytes(&message.body, &message.attributes)).sum(),
-            max_bytes,
-        )?;
+        let bytes =
+            messages.iter().map(|message| message_bytes(&message.body, &message.attributes)).sum();
+        check_batch_bytes(bytes, max_bytes)?;
+
         let stored =
             if messages.is_empty() { vec![] } else { self.publish_all(topic, messages).await? };
         let results = merge_results(entries, stored, |_, stored| Ok(stored));
+
         // Unlike SQS, SNS sends empty lists.
         let BatchResult { failed, successful } = ids.result_with(results, SqsErrorKind::sns_code);
         Ok(json!({"Failed": failed, "Successful": successful}))
@@ -75,9 +77,11 @@ impl SqsCall<'_> {
         if params.phone_number.non_empty().is_some() {
             return Err(invalid("PhoneNumber Reason: Tercet sends no SMS"));
         }
+
         let topic =
             parse_topic("TopicArn", params.topic_arn.non_empty().or(params.target_arn.get()))?;
-        self.authorize(Permission::Send, &topic).map(|()| topic)
+        self.authorize(Permission::Send, &topic)?;
+        Ok(topic)
     }
 
     /// As at AWS, messages without a subscriber are accepted and dropped.
@@ -94,6 +98,7 @@ impl SqsCall<'_> {
             idempotency_key,
             allow_unmatched: true,
         };
+
         match self.call(request).await {
             Ok(PublishReply { message_ids, sequences, .. }) => {
                 Ok(stored_messages(message_ids, &sequences))
@@ -120,23 +125,28 @@ impl SqsCall<'_> {
         let dedup_id = parse_token(&params.message_deduplication_id, "MessageDeduplicationId")?
             .unwrap_or_default()
             .to_owned();
-        let (tenant, group) = match is_fifo(topic) {
-            true if group.is_empty() => {
+
+        // In a standard topic, the group id selects the tenant for fair delivery, not an order.
+        let (tenant, group) = if is_fifo(topic) {
+            if group.is_empty() {
                 return Err(invalid("The MessageGroupId parameter is required for FIFO topics"));
             }
-            true => (String::new(), group),
-            false if dedup_id.is_empty() => (group, String::new()),
-            false => {
+            (String::new(), group)
+        } else {
+            if !dedup_id.is_empty() {
                 return Err(invalid(
                     "MessageDeduplicationId Reason: The request includes MessageDeduplicationId \
                      parameter that is not valid for this topic type",
                 ));
             }
+            (group, String::new())
         };
+
         let attributes = parse_attributes(params.message_attributes)?;
         if let Err(error) = self.check_controls(&attributes, is_fifo(topic)) {
             return Ok(Err(error));
         }
+
         let mut headers = BTreeMap::from_iter(self.trace_header(None)?);
         if let Some(subject) = params.subject.get() {
             if !(1..=MAX_SUBJECT_CHARS).contains(&subject.chars().count())
@@ -146,6 +156,7 @@ impl SqsCall<'_> {
             }
             headers.insert(SUBJECT.to_owned(), subject.to_owned());
         }
+
         Ok(Ok(NewPublication {
             body,
             protocol_bodies,
@@ -159,48 +170,63 @@ impl SqsCall<'_> {
     }
 }
 
-/// The body, and those for single protocols.
+/// Returns the default body, and the bodies for single protocols.
 fn parse_bodies(message: String, structure: &Text) -> SqsResult<(Bytes, BTreeMap<String, Bytes>)> {
+    if message.is_empty() {
+        return Err(invalid("Empty message"));
+    }
     match structure.non_empty() {
-        _ if message.is_empty() => return Err(invalid("Empty message")),
         None => return Ok((message.into(), BTreeMap::new())),
         Some("json") => {}
         Some(_) => return Err(invalid("MessageStructure Reason: its only valid value is json")),
     }
-    let unparsed = |_| invalid("Message Structure - JSON message body failed to parse");
-    let Entries(mut entries) =
-        decode_json::<Entries<Value>>(message.as_bytes()).map_err(unparsed)?;
-    let mut take = |protocol: &str| match entries.remove(protocol) {
-        Some(Value::String(text)) if !text.is_empty() => {
-            Some((protocol.to_owned(), Bytes::from(text)))
-        }
-        _ => None,
-    };
-    let (_, body) = take("default")
+
+    let Entries(mut entries) = decode_json::<Entries<Value>>(message.as_bytes())
+        .map_err(|_| invalid("Message Structure - JSON message body failed to parse"))?;
+    let body = take_body(&mut entries, "default")
         .ok_or_else(|| invalid("Message Structure - No default entry in JSON message body"))?;
-    Ok((body, ["sqs", "http", "https"].into_iter().filter_map(take).collect()))
+
+    let mut protocol_bodies = BTreeMap::new();
+    for protocol in ["sqs", "http", "https"] {
+        if let Some(body) = take_body(&mut entries, protocol) {
+            protocol_bodies.insert(protocol.to_owned(), body);
+        }
+    }
+    Ok((body, protocol_bodies))
+}
+
+/// Removes the body for `protocol`. Anything but a non-empty string counts as absent.
+fn take_body(entries: &mut BTreeMap<String, Value>, protocol: &str) -> Option<Bytes> {
+    match entries.remove(protocol) {
+        Some(Value::String(text)) if !text.is_empty() => Some(text.into()),
+        _ => None,
+    }
 }
 
 /// The rules are those of SQS, but stricter for names and labels, and with other codes.
 fn parse_attributes(
     Entries(attributes): Entries<AttributeValue>,
 ) -> SqsResult<Vec<MessageAttribute>> {
-    let refuse = |text: String| SqsErrorKind::ParameterValueInvalid.because(text);
     if attributes.len() > MAX_MESSAGE_ATTRIBUTES {
-        return Err(refuse(format!(
-            "A message can have at most {MAX_MESSAGE_ATTRIBUTES} attributes."
+        return Err(SqsErrorKind::ParameterValueInvalid
+            .because(format!("A message can have at most {MAX_MESSAGE_ATTRIBUTES} attributes.")));
+    }
+
+    attributes.into_iter().map(|(name, value)| parse_sns_attribute(&name, value)).collect()
+}
+
+fn parse_sns_attribute(name: &str, value: AttributeValue) -> SqsResult<MessageAttribute> {
+    let Some(data_type) = &value.data_type else {
+        return Err(SqsErrorKind::Validation
+            .because(format!("The message attribute '{}' must have a DataType.", echo(name))));
+    };
+    if !name.is_ascii() || data_type.ends_with('.') {
+        return Err(SqsErrorKind::ParameterValueInvalid.because(format!(
+            "The message attribute '{}' has an invalid name or type.",
+            echo(name)
         )));
     }
-    let parse = |(name, value): (String, AttributeValue)| match &value.data_type {
-        None => Err(SqsErrorKind::Validation
-            .because(format!("The message attribute '{}' must have a DataType.", echo(&name)))),
-        Some(data_type) if !name.is_ascii() || data_type.ends_with('.') => Err(refuse(format!(
-            "The message attribute '{}' has an invalid name or type.",
-            echo(&name)
-        ))),
-        Some(_) => check_name(&name)
-            .and_then(|()| parse_attribute(&name, value))
-            .map_err(|SqsError { message, .. }| refuse(message)),
-    };
-    attributes.into_iter().map(parse).collect()
+
+    let parsed = check_name(name).and_then(|()| parse_attribute(name, value));
+    parsed.map_err(|SqsError { message, .. }| SqsErrorKind::ParameterValueInvalid.because(message))
 }

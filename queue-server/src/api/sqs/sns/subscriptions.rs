@@ -7,7 +7,7 @@ use tercet_queue_core::{Refusal, is_fifo};
 use tercet_queue_directory::Permission;
 
 use super::subscription_attributes::{ENDPOINT, PRINCIPAL};
-use super::{PAGE_SIZE, SERVICE_PAGE_SIZE, SnsParams, invalid, stored, unless_refused};
+use super::{Metadata, PAGE_SIZE, SERVICE_PAGE_SIZE, SnsParams, invalid, none_if_refused, stored};
 use crate::api::sqs::actions::SqsCall;
 use crate::api::sqs::errors::{SqsError, SqsErrorKind, SqsResult};
 use crate::api::sqs::ids::{page_start, page_token, queue_in_arn};
@@ -20,22 +20,26 @@ impl SqsCall<'_> {
         let topic = params.topic()?;
         self.authorize(Permission::Subscribe, &topic)?;
         let topic_arn = self.arn_of(&self.read_topic(&topic).await?);
-        let (given, mut subscription) =
-            (params.attributes.texts(), self.new_subscription(&params, &topic)?);
+
+        let given = params.attributes.texts();
+        let mut subscription = self.new_subscription(&params, &topic)?;
         self.apply_subscription_attributes(&mut subscription, &given, |error, name| {
             error.of_many(name)
         })?;
-        let (mut name, mut state, endpoint) =
-            (random_uuid(), subscription.state(), subscription.endpoint.clone());
+
+        let mut name = random_uuid();
+        let mut state = subscription.state();
+        let endpoint = subscription.endpoint.clone();
         let request = SubscribeRequest {
             request: None,
             topic: topic.clone(),
             name: name.clone(),
             subscription: Some(subscription),
         };
-        if unless_refused(self.call(request).await, Refusal::SubscriptionExists)?.is_none() {
+        if none_if_refused(self.call(request).await, Refusal::SubscriptionExists)?.is_none() {
             (name, state) = self.subscribe_again(&topic, endpoint, &given).await?;
         }
+
         let wants_arn = params.return_subscription_arn.get().and_then(parse_bool) == Some(true);
         let is_shown = wants_arn || state == SubscriptionState::Confirmed;
         let arn = if is_shown {
@@ -49,7 +53,9 @@ impl SqsCall<'_> {
     /// A subscription with the defaults of SNS.
     fn new_subscription(&self, params: &SnsParams, topic: &str) -> SqsResult<Subscription> {
         let written = params.endpoint.get().unwrap_or_default();
-        let (endpoint, state, (key, value)) = match params.protocol.get().unwrap_or_default() {
+        let mut metadata = Metadata::from([(metadata_key(PRINCIPAL), self.user_arn())]);
+
+        let (endpoint, state) = match params.protocol.get().unwrap_or_default() {
             "sqs" => {
                 let queue = queue_in_arn(written).ok_or_else(|| invalid("SQS endpoint ARN"))?;
                 if is_fifo(queue) && !is_fifo(topic) {
@@ -57,22 +63,18 @@ impl SqsCall<'_> {
                         "Invalid parameter: Endpoint Reason: FIFO SQS Queues can not be subscribed to standard SNS topics",
                     ));
                 }
-                (
-                    Endpoint::Queue(queue.to_owned()),
-                    SubscriptionState::Confirmed,
-                    (ENDPOINT, written.to_owned()),
-                )
+
+                metadata.insert(metadata_key(ENDPOINT), written.to_owned());
+                (Endpoint::Queue(queue.to_owned()), SubscriptionState::Confirmed)
             }
             protocol @ ("http" | "https") => {
                 let uri = written.parse::<http::Uri>().unwrap_or_default();
                 if uri.scheme_str() != Some(protocol) {
                     return Err(invalid("Endpoint must match the specified protocol"));
                 }
-                (
-                    Endpoint::Url(written.to_owned()),
-                    SubscriptionState::Pending,
-                    (links::SERVER_URL, self.server_url()),
-                )
+
+                metadata.insert(metadata_key(links::SERVER_URL), self.server_url());
+                (Endpoint::Url(written.to_owned()), SubscriptionState::Pending)
             }
             other => {
                 return Err(invalid(&format!(
@@ -80,13 +82,13 @@ impl SqsCall<'_> {
                 )));
             }
         };
+
         Ok(Subscription {
             endpoint: Some(endpoint),
             strategy: RetryStrategy::DeliveryPolicy.into(),
             format: ContentFormat::Sns.into(),
             state: state.into(),
-            metadata: [(metadata_key(key), value), (metadata_key(PRINCIPAL), self.user_arn())]
-                .into(),
+            metadata,
             ..Default::default()
         })
     }
@@ -105,35 +107,32 @@ impl SqsCall<'_> {
             limit: SERVICE_PAGE_SIZE,
             ..Default::default()
         };
-        let is_twin = |listed: &Subscription| {
-            listed.endpoint == endpoint
-                && matches!(listed.format(), ContentFormat::Sns | ContentFormat::SnsRaw)
+        let existing = self.call(list).await?.subscriptions.into_iter().find(|entry| {
+            entry
+                .subscription
+                .as_ref()
+                .is_some_and(|listed| is_sns_subscription_of(listed, endpoint.as_ref()))
+        });
+
+        let Some(SubscriptionName { name, .. }) = existing else {
+            // Without this permission, a caller does not see the URLs of other teams.
+            if !self.caller.may(Permission::Manage, &topic)
+                && matches!(endpoint, Some(Endpoint::Url(_)))
+            {
+                return Err(SqsErrorKind::AccessDenied
+                    .because("Another team has subscribed this endpoint."));
+            }
+            return Err(SqsErrorKind::ServiceUnavailable
+                .because("The subscription was just removed. Try again."));
         };
-        let twin = self
-            .call(list)
-            .await?
-            .subscriptions
-            .into_iter()
-            .find(|entry| entry.subscription.as_ref().is_some_and(is_twin));
-        let removed = || {
-            SqsErrorKind::ServiceUnavailable
-                .because("The subscription was just removed. Try again.")
-        };
-        if twin.is_none()
-            && !self.caller.may(Permission::Manage, &topic)
-            && matches!(endpoint, Some(Endpoint::Url(_)))
-        {
-            return Err(
-                SqsErrorKind::AccessDenied.because("Another team has subscribed this endpoint.")
-            );
-        }
-        let SubscriptionName { name, .. } = twin.ok_or_else(removed)?;
+
         let current = self.read_subscription(&topic, &name).await?;
         if self.changes_subscription(&current, given)? {
             return Err(invalid(
                 "Attributes Reason: Subscription already exists with different attributes",
             ));
         }
+
         if current.state() != SubscriptionState::Confirmed {
             let subscription = Some(Subscription {
                 state: SubscriptionState::Pending.into(),
@@ -145,7 +144,7 @@ impl SqsCall<'_> {
                 subscription,
                 ..Default::default()
             };
-            unless_refused(self.call(request).await, Refusal::NotConfirmable)?;
+            none_if_refused(self.call(request).await, Refusal::NotConfirmable)?;
         }
         Ok((name, current.state()))
     }
@@ -154,20 +153,18 @@ impl SqsCall<'_> {
     pub(super) async fn unsubscribe(&self, params: SnsParams) -> SqsResult<()> {
         let (topic, name) = params.subscription()?;
         self.authorize(Permission::Subscribe, &topic)?;
+
         let removal = async {
             if self.read_subscription(&topic, &name).await?.state() == SubscriptionState::Pending {
                 return Err(invalid(
                     "SubscriptionArn Reason: Cannot unsubscribe a subscription that is pending confirmation",
                 ));
             }
-            Ok(self
-                .call(UnsubscribeRequest {
-                    request: None,
-                    topic: topic.clone(),
-                    name: name.clone(),
-                })
-                .await?)
+            let request =
+                UnsubscribeRequest { request: None, topic: topic.clone(), name: name.clone() };
+            Ok(self.call(request).await?)
         };
+
         match removal.await {
             Err(SqsError {
                 kind: SqsErrorKind::QueueDoesNotExist | SqsErrorKind::ResourceNotFound,
@@ -179,46 +176,55 @@ impl SqsCall<'_> {
     }
 
     pub(super) async fn list_subscriptions(&self, params: SnsParams) -> SqsResult<Value> {
-        let (topic, after) = (params.topic()?, page_start(params.next_token.non_empty())?);
-        let (arn, mut page) = (self.arn_of(&self.read_topic(&topic).await?), Vec::new());
-        let next = self.fill_page(&mut page, (&topic, &arn), after).await?;
-        Ok(
-            json!({"Subscriptions": page, "NextToken": (!next.is_empty()).then(|| page_token(&next))}),
-        )
+        let topic = params.topic()?;
+        let after = page_start(params.next_token.non_empty())?;
+        let arn = self.arn_of(&self.read_topic(&topic).await?);
+
+        let mut page = Vec::new();
+        let next = self.fill_page(&mut page, &topic, &arn, after).await?;
+
+        let token = if next.is_empty() { None } else { Some(page_token(&next)) };
+        Ok(json!({"Subscriptions": page, "NextToken": token}))
     }
 
-    /// The token has the ARN of the last topic of a page, and the name after which it continues.
+    /// Lists the subscriptions of all topics. The page token contains the ARN of the last topic on the
+    /// previous page, and the name of the subscription after which that topic continues.
     pub(super) async fn list_all_subscriptions(&self, params: SnsParams) -> SqsResult<Value> {
         let start = page_start(params.next_token.non_empty())?;
-        let (arn, mut after) = start.rsplit_once(':').unwrap_or_default();
-        let last_topic = arn.rsplit(':').next().unwrap_or_default();
-        let mut topics =
-            Vec::from_iter((!after.is_empty()).then(|| (last_topic.to_owned(), arn.to_owned())));
-        let (mut page, mut cursor) = (Vec::new(), Some(last_topic.to_owned()));
+        let (last_arn, mut after) = start.rsplit_once(':').unwrap_or_default();
+        let last_topic = last_arn.rsplit(':').next().unwrap_or_default();
+
+        // The names and ARNs of the topics to visit next. The first may be left over from the previous page.
+        let mut topics = Vec::new();
+        if !after.is_empty() {
+            topics.push((last_topic.to_owned(), last_arn.to_owned()));
+        }
+
+        let mut page = Vec::new();
+        let mut topic_cursor = Some(last_topic.to_owned());
         loop {
             for (topic, arn) in topics.drain(..) {
-                let next = match self
-                    .fill_page(&mut page, (&topic, &arn), std::mem::take(&mut after).to_owned())
-                    .await
-                {
+                // Only the first topic continues in the middle.
+                let after = std::mem::take(&mut after).to_owned();
+                let next = match self.fill_page(&mut page, &topic, &arn, after).await {
                     Err(error) if error.kind == SqsErrorKind::QueueDoesNotExist => continue,
                     next => next?,
                 };
                 if page.len() == PAGE_SIZE as usize {
-                    return Ok(
-                        json!({"Subscriptions": page, "NextToken": page_token(&format!("{arn}:{next}"))}),
-                    );
+                    let token = page_token(&format!("{arn}:{next}"));
+                    return Ok(json!({"Subscriptions": page, "NextToken": token}));
                 }
             }
-            let Some(after) = cursor else { return Ok(json!({"Subscriptions": page})) };
-            let reply = self
-                .call(ListTopicsRequest { after, limit: SERVICE_PAGE_SIZE, ..Default::default() })
-                .await?;
-            let subscribed = reply.topics.into_iter().filter(|topic| topic.subscriptions > 0);
-            topics.extend(subscribed.map(|topic| {
-                (topic.topic.clone(), topic_arn(&topic.arn, self.region, &topic.topic))
-            }));
-            cursor = Some(reply.next).filter(|next| !next.is_empty());
+
+            let Some(after) = topic_cursor else { return Ok(json!({"Subscriptions": page})) };
+            let request =
+                ListTopicsRequest { after, limit: SERVICE_PAGE_SIZE, ..Default::default() };
+            let reply = self.call(request).await?;
+            for listed in reply.topics.into_iter().filter(|listed| listed.subscriptions > 0) {
+                let arn = topic_arn(&listed.arn, self.region, &listed.topic);
+                topics.push((listed.topic, arn));
+            }
+            topic_cursor = if reply.next.is_empty() { None } else { Some(reply.next) };
         }
     }
 
@@ -227,28 +233,32 @@ impl SqsCall<'_> {
     async fn fill_page(
         &self,
         page: &mut Vec<AttributeTexts<'static>>,
-        (topic, arn): (&str, &str),
+        topic: &str,
+        arn: &str,
         after: String,
     ) -> SqsResult<String> {
         let limit = PAGE_SIZE - u32::try_from(page.len()).unwrap_or(0);
-        let reply = self
-            .call(ListSubscriptionsRequest {
-                topic: topic.to_owned(),
-                after,
-                limit,
-                ..Default::default()
-            })
-            .await?;
+        let request = ListSubscriptionsRequest {
+            topic: topic.to_owned(),
+            after,
+            limit,
+            ..Default::default()
+        };
+        let reply = self.call(request).await?;
+
         for SubscriptionName { name, subscription, .. } in reply.subscriptions {
             let subscription = subscription.unwrap_or_default();
             let mut entry = self.subscription_summary(arn, &name, &subscription);
-            entry.extend(match subscription.state() {
-                SubscriptionState::Pending => {
-                    Some(("SubscriptionArn", "PendingConfirmation".to_owned()))
-                }
-                SubscriptionState::Cancelled => Some(("SubscriptionArn", "Deleted".to_owned())),
+
+            // AWS lists the state of an unconfirmed subscription in place of its ARN.
+            let placeholder = match subscription.state() {
+                SubscriptionState::Pending => Some("PendingConfirmation"),
+                SubscriptionState::Cancelled => Some("Deleted"),
                 SubscriptionState::Confirmed | SubscriptionState::Unspecified => None,
-            });
+            };
+            if let Some(placeholder) = placeholder {
+                entry.insert("SubscriptionArn", placeholder.to_owned());
+            }
             page.push(entry);
         }
         Ok(reply.next)
@@ -268,6 +278,7 @@ impl SqsCall<'_> {
             Some(Endpoint::Url(url)) => ("http", url.clone()),
             None => ("", String::new()),
         };
+
         AttributeTexts::from([
             ("SubscriptionArn", format!("{topic_arn}:{name}")),
             ("TopicArn", topic_arn.to_owned()),
@@ -289,4 +300,9 @@ impl SqsCall<'_> {
         };
         Ok(self.call(request).await?.subscription.unwrap_or_default())
     }
+}
+
+fn is_sns_subscription_of(subscription: &Subscription, endpoint: Option<&Endpoint>) -> bool {
+    subscription.endpoint.as_ref() == endpoint
+        && matches!(subscription.format(), ContentFormat::Sns | ContentFormat::SnsRaw)
 }

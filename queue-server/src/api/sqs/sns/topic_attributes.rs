@@ -1,6 +1,8 @@
 //! The attributes of a topic, and the actions that edit its policy. As for a queue, the policy is
 //! stored and returned, not enforced.
 
+use std::ops::RangeInclusive;
+
 use serde_json::{Map, Value, json};
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::limits::{
@@ -9,7 +11,7 @@ use tercet_queue_core::limits::{
 use tercet_queue_core::{Refusal, is_fifo};
 use tercet_queue_directory::Permission;
 
-use super::{AttributeError, SnsParams, invalid, parse_topic, store, stored, unless_refused};
+use super::{AttributeError, SnsParams, invalid, none_if_refused, parse_topic, store, stored};
 use crate::api::sqs::actions::SqsCall;
 use crate::api::sqs::errors::{SqsErrorKind, SqsResult};
 use crate::api::sqs::params::texts;
@@ -42,6 +44,7 @@ impl SqsCall<'_> {
         let topic = self.read_topic(&params.topic()?).await?;
         let metadata = topic.attributes.clone().unwrap_or_default().metadata;
         let mut attributes = self.topic_settings(&topic);
+
         // AWS reports these defaults only if they were set.
         let default_size = MAX_PUBLICATION_BYTES_DEFAULT.to_string();
         for (name, default) in
@@ -53,14 +56,13 @@ impl SqsCall<'_> {
                 attributes.remove(name);
             }
         }
+
         let effective = json!(delivery_policy::of_topic(&metadata).unwrap_or_default());
+        let confirmed = topic.subscriptions - topic.pending - topic.cancelled;
         attributes.extend([
             ("TopicArn", self.arn_of(&topic)),
             ("Owner", ACCOUNT.to_owned()),
-            (
-                "SubscriptionsConfirmed",
-                (topic.subscriptions - topic.pending - topic.cancelled).to_string(),
-            ),
+            ("SubscriptionsConfirmed", confirmed.to_string()),
             ("SubscriptionsPending", topic.pending.to_string()),
             ("SubscriptionsDeleted", topic.cancelled.to_string()),
             ("EffectiveDeliveryPolicy", effective.to_string()),
@@ -71,6 +73,7 @@ impl SqsCall<'_> {
     pub(super) async fn set_topic_attributes(&self, params: SnsParams) -> SqsResult<()> {
         let mut change = SetTopicAttributesRequest { topic: params.topic()?, ..Default::default() };
         self.authorize(Permission::Manage, &change.topic)?;
+
         let (name, value) = params.attribute();
         self.add_topic_attribute(&mut change, name, value).map_err(|error| error.of_one(name))?;
         self.call(change).await?;
@@ -85,49 +88,54 @@ impl SqsCall<'_> {
         value: &str,
     ) -> Result<(), AttributeError> {
         let set = change.attributes.get_or_insert_default();
-        let one_of = |values: [&str; 2]| match values.iter().position(|valid| *valid == value) {
-            Some(index) => Ok(index == 1),
-            None => Err(format!("Must be {}", values.join(" or "))),
-        };
-        let is_number_in = |range: std::ops::RangeInclusive<u32>| {
-            let number = value.parse().ok().filter(|number| range.contains(number));
-            number.ok_or_else(|| {
-                format!("Must be an integer between {} and {}", range.start(), range.end())
-            })
-        };
+
+        // The settings for delivery status logs have names such as `HTTPSuccessFeedbackRoleArn`.
         let feedback = ["HTTP", "SQS", "Lambda", "Firehose", "Application"]
             .iter()
             .find_map(|protocol| name.strip_prefix(protocol));
         match (name, feedback.unwrap_or_default()) {
             (CONTENT_DEDUPLICATION | THROUGHPUT_SCOPE, _) if !is_fifo(&change.topic) => {
-                return Err("Only a FIFO topic has it".into());
+                return Err(AttributeError::value("Only a FIFO topic has it"));
             }
             (CONTENT_DEDUPLICATION, _) => {
-                set.content_dedup = Some(parse_bool(value).ok_or("Must be true or false")?);
+                let is_on = parse_bool(value)
+                    .ok_or_else(|| AttributeError::value("Must be true or false"))?;
+                set.content_dedup = Some(is_on);
                 return Ok(());
             }
-            (THROUGHPUT_SCOPE, _) => set.dedup_per_group = Some(one_of(["Topic", "MessageGroup"])?),
+            (THROUGHPUT_SCOPE, _) => {
+                check_one_of(value, ["Topic", "MessageGroup"])?;
+                set.dedup_per_group = Some(value == "MessageGroup");
+            }
             (MAX_SIZE, _) => {
-                set.max_message_bytes = Some(is_number_in(
-                    MAX_MESSAGE_BYTES_LOWER_BOUND..=MAX_MESSAGE_BYTES_UPPER_BOUND,
-                )?);
+                let range = MAX_MESSAGE_BYTES_LOWER_BOUND..=MAX_MESSAGE_BYTES_UPPER_BOUND;
+                set.max_message_bytes = Some(parse_number(value, range)?);
             }
-            (SIGNATURE_VERSION, _) if one_of(["1", "2"])? => {
-                set.set_signature(SignatureVersion::Sha256);
+            (SIGNATURE_VERSION, _) => {
+                check_one_of(value, ["1", "2"])?;
+                set.set_signature(if value == "2" {
+                    SignatureVersion::Sha256
+                } else {
+                    SignatureVersion::Sha1
+                });
             }
-            (SIGNATURE_VERSION, _) => set.set_signature(SignatureVersion::Sha1),
-            ("TracingConfig", _) => drop(one_of(["PassThrough", "Active"])?),
+            ("TracingConfig", _) => check_one_of(value, ["PassThrough", "Active"])?,
             (POLICY, _) => {
-                drop(decode_json::<Value>(value.as_bytes()).map_err(|_| "Failed to parse JSON")?);
+                decode_json::<Value>(value.as_bytes())
+                    .map_err(|_| AttributeError::value("Failed to parse JSON"))?;
             }
             (DISPLAY_NAME, _) if value.chars().count() > MAX_DISPLAY_NAME_CHARS => {
-                return Err("Must have at most 100 characters".into());
+                return Err(AttributeError::value("Must have at most 100 characters"));
             }
             ("ArchivePolicy", _) if matches!(value, "" | "{}") => return Ok(()),
             ("ArchivePolicy", _) => {
-                return Err("Tercet does not archive the messages of topics".into());
+                return Err(AttributeError::value(
+                    "Tercet does not archive the messages of topics",
+                ));
             }
-            (_, "SuccessFeedbackSampleRate") if !value.is_empty() => drop(is_number_in(0..=100)?),
+            (_, "SuccessFeedbackSampleRate") if !value.is_empty() => {
+                parse_number(value, 0..=100)?;
+            }
             (DISPLAY_NAME | KMS_KEY | delivery_policy::ATTRIBUTE, _)
             | (
                 _,
@@ -135,9 +143,12 @@ impl SqsCall<'_> {
             ) => {}
             _ => return Err(AttributeError::Name),
         }
+
         self.check_protections(|wanted| if wanted == name { value } else { "" })
-            .map_err(|error| error.message)?;
-        store((&mut set.metadata, &mut change.remove_metadata), name, value);
+            .map_err(|error| AttributeError::Value(error.message))?;
+
+        store(&mut set.metadata, &mut change.remove_metadata, name, value);
+        // A delivery policy is validated in its stored form.
         delivery_policy::of_topic(&set.metadata)?;
         Ok(())
     }
@@ -148,8 +159,8 @@ impl SqsCall<'_> {
         current: &GetTopicReply,
         change: SetTopicAttributesRequest,
     ) -> bool {
-        let (mut before, set) =
-            (current.attributes.clone().unwrap_or_default(), change.attributes.unwrap_or_default());
+        let mut before = current.attributes.clone().unwrap_or_default();
+        let set = change.attributes.unwrap_or_default();
         before.metadata.retain(|key, _| !change.remove_metadata.contains(key));
         before.metadata.extend(set.metadata);
         let attributes = Some(TopicAttributes {
@@ -160,7 +171,9 @@ impl SqsCall<'_> {
             ..before
         });
         let changed = GetTopicReply { attributes, ..current.clone() };
-        let (current, changed) = (self.topic_settings(current), self.topic_settings(&changed));
+
+        let current = self.topic_settings(current);
+        let changed = self.topic_settings(&changed);
         current.keys().chain(changed.keys()).any(|name| differs(&current, &changed, name))
     }
 
@@ -171,18 +184,20 @@ impl SqsCall<'_> {
             (POLICY, default_policy(&self.arn_of(topic))),
         ]);
         let Some(attributes) = &topic.attributes else { return settings };
+
         let prefix = metadata_key("");
-        settings.extend(
-            attributes
-                .metadata
-                .iter()
-                .filter_map(|(key, value)| Some((key.strip_prefix(&prefix)?, value.clone()))),
-        );
+        for (key, value) in &attributes.metadata {
+            if let Some(name) = key.strip_prefix(&prefix) {
+                settings.insert(name, value.clone());
+            }
+        }
+
         let version = if attributes.signature() == SignatureVersion::Sha256 { "2" } else { "1" };
         settings.extend([
             (MAX_SIZE, attributes.max_message_bytes().to_string()),
             (SIGNATURE_VERSION, version.to_owned()),
         ]);
+
         if is_fifo(&topic.topic) {
             let scope = if attributes.dedup_per_group() { "MessageGroup" } else { "Topic" };
             settings.extend([
@@ -201,29 +216,37 @@ impl SqsCall<'_> {
         {
             return Err(invalid("Policy statement action out of service scope!"));
         }
+
         self.edit_topic_policy(&params, |statements, position, arn| match position {
             Some(_) => Err(invalid("Statement already exists")),
-            None => params.statement("SNS", arn).map(|statement| statements.push(statement)),
+            None => {
+                statements.push(params.statement("SNS", arn)?);
+                Ok(())
+            }
         })
         .await
     }
 
     pub(super) async fn remove_topic_permission(&self, params: PermissionParams) -> SqsResult<()> {
         self.edit_topic_policy(&params, |statements, position, _| {
-            position.map(|position| statements.remove(position));
+            if let Some(position) = position {
+                statements.remove(position);
+            }
             Ok(())
         })
         .await
     }
 
-    /// `edit` gets the statements, the position of the one with the label, and the topic's ARN.
+    /// Updates the policy by compare-and-set. `edit` gets the statements, the position of the one with the
+    /// label, and the topic's ARN.
     async fn edit_topic_policy(
         &self,
         params: &PermissionParams,
         edit: impl Fn(&mut Vec<Value>, Option<usize>, &str) -> SqsResult<()> + Sync,
     ) -> SqsResult<()> {
-        let (topic, label) =
-            (parse_topic("TopicArn", params.topic_arn.get())?, params.label.required("Label")?);
+        let topic = parse_topic("TopicArn", params.topic_arn.get())?;
+        let label = params.label.required("Label")?;
+
         for _ in 0..MAX_ATTEMPTS {
             let current = self.read_topic(&topic).await?;
             let mut policy: Map<String, Value> =
@@ -232,6 +255,7 @@ impl SqsCall<'_> {
             let position = statements.iter().position(|statement| statement["Sid"] == label);
             edit(&mut statements, position, &self.arn_of(&current))?;
             policy.insert("Statement".to_owned(), statements.into());
+
             let old_policy =
                 current.attributes.unwrap_or_default().metadata.remove(&metadata_key(POLICY));
             let metadata = [(metadata_key(POLICY), Value::Object(policy).to_string())].into();
@@ -241,11 +265,30 @@ impl SqsCall<'_> {
                 expected_metadata: [(metadata_key(POLICY), old_policy.unwrap_or_default())].into(),
                 ..Default::default()
             };
-            if unless_refused(self.call(request).await, Refusal::MetadataChanged)?.is_some() {
+            if none_if_refused(self.call(request).await, Refusal::MetadataChanged)?.is_some() {
                 return Ok(());
             }
         }
+
         Err(SqsErrorKind::ServiceUnavailable.because("The policy keeps changing. Try again."))
+    }
+}
+
+fn check_one_of(value: &str, allowed: [&str; 2]) -> Result<(), AttributeError> {
+    if !allowed.contains(&value) {
+        return Err(AttributeError::Value(format!("Must be {}", allowed.join(" or "))));
+    }
+    Ok(())
+}
+
+fn parse_number(value: &str, range: RangeInclusive<u32>) -> Result<u32, AttributeError> {
+    match value.parse() {
+        Ok(number) if range.contains(&number) => Ok(number),
+        _ => Err(AttributeError::Value(format!(
+            "Must be an integer between {} and {}",
+            range.start(),
+            range.end()
+        ))),
     }
 }
 

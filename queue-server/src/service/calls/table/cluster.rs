@@ -249,17 +249,18 @@ impl ServiceOperation for RecoverShardRequest {
     }
 }
 
+/// `ReleaseShard` is the public name for activating a shard that is suspended after a restore.
 impl ServiceOperation for ReleaseShardRequest {
     fn permission(&self) -> RequiredPermission<'_> {
         RequiredPermission::one(Manage, ALL)
     }
 
     fn audit(&self) -> Option<Audit> {
-        (!self.dry_run).then_some(Audit::Change)
+        Audit::change_unless_dry_run(self.dry_run)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
-        nodes::release(context.service, self).boxed()
+        nodes::activate_shard(context.service, self).boxed()
     }
 }
 

@@ -325,7 +325,7 @@ impl ServiceOperation for CutInflowRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        (!self.dry_run).then_some(Audit::Change)
+        Audit::change_unless_dry_run(self.dry_run)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -343,20 +343,20 @@ impl LeaderCall for CutInflowRequest {
 /// there, or operates it.
 impl ServiceOperation for StartRedriveRequest {
     fn permission(&self) -> RequiredPermission<'_> {
-        // A target of one's own, or a filter on their content, would tell what the messages say.
-        let reads_content =
-            |it: &MessageFilter| !it.attributes.is_empty() || !it.header_name.is_empty();
-        if self.target.is_empty()
-            && !self.delete
-            && !self.filter.as_ref().is_some_and(reads_content)
-        {
-            return RequiredPermission::one(Operate, &self.queue);
+        // Such a filter would reveal what the messages contain, and so would a target that the caller chooses.
+        let filters_content = self
+            .filter
+            .as_ref()
+            .is_some_and(|filter| !filter.attributes.is_empty() || !filter.header_name.is_empty());
+        if filters_content || !self.target.is_empty() || self.delete {
+            return RequiredPermission::manage(&self.queue, Some([self.target.as_str()]));
         }
-        RequiredPermission::manage(&self.queue, Some([self.target.as_str()]))
+
+        RequiredPermission::one(Operate, &self.queue)
     }
 
     fn audit(&self) -> Option<Audit> {
-        (!self.dry_run).then_some(Audit::Change)
+        Audit::change_unless_dry_run(self.dry_run)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {

@@ -14,24 +14,24 @@ use crate::service::calls::operations::{CallContext, ServiceOperation};
 use crate::service::calls::request_ids::{bind_idempotency_key, digest_input_of_messages, is_key};
 use crate::service::cluster::nodes;
 use crate::service::convert::{SettleRequest, add_message_id, add_receipt, message_ids};
+use crate::service::leader::batching::{Batchable, Results, at_leader_batched};
 use crate::service::leader::forwarding::LEADER_TIMEOUT;
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::leader_call::LeaderCall;
 use crate::service::leader::leader_call::ReplyFuture;
-use crate::service::leader::merging::{Mergeable, Results, at_leader_merged};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::half_messages;
 use crate::service::messages::receive;
 use crate::service::messages::send;
 use crate::service::messages::settle;
 use crate::service::metrics::consumers::consumer_name;
+use crate::service::parts::batchers::{Batcher, Batchers};
 use crate::service::parts::load_shedding::CallClass;
-use crate::service::parts::mergers::{Merger, Mergers};
 use crate::service::state::QueueService;
 use crate::service::topics::publish;
 use crate::service::{Caller, ServiceResult, Undelivered};
 
-/// So many bytes of a send weigh as much as one message, so that a group has at most a mebibyte.
+/// This many bytes of a send weigh as much as one message, so that a batch has at most a mebibyte.
 const BYTES_PER_WEIGHT: usize = 8 * 1024;
 
 impl ServiceOperation for SendRequest {
@@ -52,7 +52,7 @@ impl ServiceOperation for SendRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
-        at_leader_merged(context.service, self)
+        at_leader_batched(context.service, self)
     }
 }
 
@@ -70,24 +70,28 @@ impl LeaderCall for SendRequest {
     }
 }
 
-impl Mergeable for SendRequest {
-    const GROUP_NAME: &'static str = "SendRequestGroup";
+impl Batchable for SendRequest {
+    const BATCH_NAME: &'static str = "SendRequestGroup";
 
-    fn merger(mergers: &Mergers) -> &Merger<Self> {
-        &mergers.sends
+    fn batcher(batchers: &Batchers) -> &Batcher<Self> {
+        &batchers.sends
     }
 
     fn weight(&self) -> Option<usize> {
-        let weight = || self.messages.len().max(self.encoded_len().div_ceil(BYTES_PER_WEIGHT));
-        (self.request.is_none() && is_key(&self.idempotency_key)).then(weight)
+        if self.request.is_some() || !is_key(&self.idempotency_key) {
+            return None;
+        }
+
+        let weight_of_bytes = self.encoded_len().div_ceil(BYTES_PER_WEIGHT);
+        Some(self.messages.len().max(weight_of_bytes))
     }
 
-    async fn run_together(
+    async fn run_batch_at_leader(
         calls: &[Self],
         leader: ShardLeader<'_>,
         queue: QueueId,
     ) -> ServiceResult<Results<Self>> {
-        send::send_together(leader, queue, calls).await
+        send::send_batch_in(leader, queue, calls).await
     }
 
     fn count(&self, leader: ShardLeader<'_>, queue: QueueId) {
@@ -144,8 +148,9 @@ impl LeaderCall for ReceiveRequest {
     fn shorten_wait(&mut self, waited: Duration) {
         self.wait_ms = match self.wait_ms {
             Some(wait_ms) => Some(remaining_ms(wait_ms, waited)),
-            // Only the leader knows the default wait. A poll that has used much of it waits no more.
-            None => (waited > LEADER_TIMEOUT).then_some(1),
+            // Only the leader knows the default wait. A poll that has used much of it hardly waits again.
+            None if waited > LEADER_TIMEOUT => Some(1),
+            None => None,
         };
         self.first_attempt = false;
     }
@@ -164,26 +169,31 @@ impl LeaderCall for ReceiveRequest {
     }
 }
 
-impl Mergeable for ReceiveRequest {
-    const GROUP_NAME: &'static str = "ReceiveRequestGroup";
+impl Batchable for ReceiveRequest {
+    const BATCH_NAME: &'static str = "ReceiveRequestGroup";
 
-    fn merger(mergers: &Mergers) -> &Merger<Self> {
-        &mergers.receives
+    fn batcher(batchers: &Batchers) -> &Batcher<Self> {
+        &batchers.receives
     }
 
-    /// Without a key, the messages of a caller that is gone would have to return to the queue.
     fn weight(&self) -> Option<usize> {
-        let is_valid = self.wait_ms.is_none_or(|wait_ms| wait_ms <= MAX_WAIT_MS);
-        let has_key = self.request.is_none() && is_key(&self.idempotency_key);
-        (is_valid && has_key && !self.as_notifications).then_some(self.max_messages as usize)
+        // Without a key, the messages of a cancelled caller would have to return to the queue.
+        if self.request.is_some() || !is_key(&self.idempotency_key) {
+            return None;
+        }
+        if self.as_notifications || self.wait_ms.is_some_and(|wait_ms| wait_ms > MAX_WAIT_MS) {
+            return None;
+        }
+
+        Some(self.max_messages as usize)
     }
 
-    async fn run_together(
+    async fn run_batch_at_leader(
         calls: &[Self],
         leader: ShardLeader<'_>,
         queue: QueueId,
     ) -> ServiceResult<Results<Self>> {
-        receive::receive_together(leader, queue, calls).await
+        receive::receive_batch_in(leader, queue, calls).await
     }
 
     fn count(&self, leader: ShardLeader<'_>, queue: QueueId) {
@@ -235,6 +245,7 @@ impl LeaderCall for ExtendRequest {
     }
 }
 
+/// `Release` is the public name of a nack.
 impl ServiceOperation for ReleaseRequest {
     const CLASS: CallClass = CallClass::Settle;
 
@@ -253,7 +264,7 @@ impl LeaderCall for ReleaseRequest {
     }
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
-        settle::release_in(leader, self).boxed()
+        settle::nack_in(leader, self).boxed()
     }
 }
 
@@ -263,7 +274,7 @@ impl ServiceOperation for SettleRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
-        at_leader_merged(context.service, self)
+        at_leader_batched(context.service, self)
     }
 }
 
@@ -277,23 +288,26 @@ impl LeaderCall for SettleRequest {
     }
 }
 
-impl Mergeable for SettleRequest {
-    const GROUP_NAME: &'static str = "SettleRequestGroup";
+impl Batchable for SettleRequest {
+    const BATCH_NAME: &'static str = "SettleRequestGroup";
 
-    fn merger(mergers: &Mergers) -> &Merger<Self> {
-        &mergers.settles
+    fn batcher(batchers: &Batchers) -> &Batcher<Self> {
+        &batchers.settles
     }
 
     fn weight(&self) -> Option<usize> {
-        self.request.is_none().then_some(self.settlements.len())
+        if self.request.is_some() {
+            return None;
+        }
+        Some(self.settlements.len())
     }
 
-    async fn run_together(
+    async fn run_batch_at_leader(
         calls: &[Self],
         leader: ShardLeader<'_>,
         queue: QueueId,
     ) -> ServiceResult<Results<Self>> {
-        settle::settle_together(leader, queue, calls).await
+        settle::settle_batch_in(leader, queue, calls).await
     }
 
     fn count(&self, leader: ShardLeader<'_>, queue: QueueId) {
@@ -420,7 +434,8 @@ impl ServiceOperation for OpenSessionRequest {
     }
 }
 
-/// What is left of a wait. A long poll stays one, because a limit refuses only short polls.
+/// What is left of a wait. A long poll keeps at least 1 ms, because the in-flight limit refuses short polls,
+/// and only delays long ones.
 fn remaining_ms(wait_ms: u32, waited: Duration) -> u32 {
     let waited_ms = u32::try_from(waited.as_millis()).unwrap_or(u32::MAX);
     wait_ms.saturating_sub(waited_ms).max(wait_ms.min(1))

@@ -19,15 +19,15 @@ use tercet_proto::rpc::Rpc;
 use super::operations::ServiceOperation;
 use crate::service::cluster::problems::ShardProblemsRequest;
 use crate::service::convert::SettleRequest;
+use crate::service::leader::batching::Batch;
 use crate::service::leader::leader_call::{LeaderCall, WithAuthor};
-use crate::service::leader::merging::Group;
 use crate::service::messages::delivery::ReturnMessagesRequest;
 use crate::service::messages::notifications::SignRequest;
 use crate::service::queues::admin::{FencedCreateQueue, GetAttributesRequest};
 use crate::service::topics::admin::FencedCreateTopic;
 use crate::service::topics::subscriptions::SubscriberRequest;
 
-/// Collects the calls that one entrance of a node has to decode.
+/// Collects the calls that one entry point of a node has to decode: gRPC, or forwarding between nodes.
 pub(crate) trait CallRegistry: Sized {
     /// A method of gRPC.
     fn public<C: ServiceOperation + Rpc>(&mut self) {}
@@ -47,7 +47,7 @@ pub(crate) trait CallRegistry: Sized {
         self.at_leader::<C>();
     }
 
-    /// A method that is forwarded together with who has called it.
+    /// A method that is forwarded together with the identity of its caller.
     fn at_leader_with_author<C: ServiceOperation + Rpc>(&mut self)
     where
         WithAuthor<C>: LeaderCall,
@@ -146,9 +146,9 @@ pub(crate) fn register_calls(registry: &mut impl CallRegistry) {
     registry.public::<ResumeWritesRequest>();
 
     registry.forwarded::<SettleRequest>();
-    registry.forwarded::<Group<SendRequest>>();
-    registry.forwarded::<Group<ReceiveRequest>>();
-    registry.forwarded::<Group<SettleRequest>>();
+    registry.forwarded::<Batch<SendRequest>>();
+    registry.forwarded::<Batch<ReceiveRequest>>();
+    registry.forwarded::<Batch<SettleRequest>>();
     registry.forwarded::<SignRequest>();
     registry.forwarded::<ShardProblemsRequest>();
     registry.forwarded::<FencedCreateQueue>();

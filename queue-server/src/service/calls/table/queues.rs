@@ -54,12 +54,11 @@ impl ServiceOperation for CreateQueueRequest {
                 self.attributes.as_ref().map(dead_letter_queue),
             );
             if !caller.has(&needed) {
-                admin::refuse_existing(
-                    admin::check_queue_exists(service, &self.queue).await,
-                    Refusal::QueueExists,
-                )?;
+                let lookup = admin::check_queue_exists(service, &self.queue).await;
+                admin::refuse_existing(lookup, Refusal::QueueExists)?;
                 caller.authorize(Self::NAME, &needed)?;
             }
+
             admin::create_queue(service, self, caller).await
         })
     }
@@ -119,11 +118,12 @@ impl ServiceOperation for SetQueueAttributesRequest {
         if declares_nothing && !self.overrides.is_empty() && !changes_retention {
             return RequiredPermission::one(Operate, &self.queue);
         }
+
         RequiredPermission::manage(&self.queue, self.attributes.as_ref().map(dead_letter_queue))
     }
 
     fn audit(&self) -> Option<Audit> {
-        (!self.dry_run).then_some(Audit::Change)
+        Audit::change_unless_dry_run(self.dry_run)
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {

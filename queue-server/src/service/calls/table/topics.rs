@@ -37,12 +37,11 @@ impl ServiceOperation for CreateTopicRequest {
         Box::pin(async move {
             let needed = RequiredPermission::one(Manage, &self.topic);
             if !caller.has(&needed) {
-                refuse_existing(
-                    check_topic_exists(service, &self.topic).await,
-                    Refusal::TopicExists,
-                )?;
+                let lookup = check_topic_exists(service, &self.topic).await;
+                refuse_existing(lookup, Refusal::TopicExists)?;
                 caller.authorize(Self::NAME, &needed)?;
             }
+
             admin::create_topic(service, self).await
         })
     }

@@ -1,5 +1,5 @@
-//! The rules for what ends at a set time: key pairs, their former secrets, and overrides. The health of the
-//! cluster has the certificates.
+//! The rules for what expires at a set time: key pairs, their former secrets, and overrides. Certificates are
+//! checked by the cluster's health report.
 
 use tercet_admin::problem_list::{CRITICAL, ProblemKind};
 use tercet_machine::TimestampMs;
@@ -13,33 +13,33 @@ use crate::service::convert::wire_override;
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
-/// As for a certificate, the end of a key pair is a warning from the first, and critical from the second.
+/// As for a certificate, this long before a key pair expires there is a warning, which later becomes critical.
 const KEY_WARNING_MS: u64 = 30 * DAY_MS;
 const KEY_CRITICAL_MS: u64 = 7 * DAY_MS;
-/// A key pair is in use if it was used so recently. That includes the one of a monthly job.
+/// A key pair counts as in use if it was used within this time. That covers a monthly job.
 const KEY_IN_USE_MS: u64 = 35 * DAY_MS;
-/// The same for a former secret, and a daily job.
+/// The same for a former secret. That covers a daily job.
 const SECRET_IN_USE_MS: u64 = DAY_MS + HOUR_MS;
-/// The end of a former secret is a warning from this time before it.
+/// There is a warning this long before a former secret expires.
 const SECRET_WARNING_MS: u64 = 3 * DAY_MS;
-/// What was made to last briefly is urgent only in the last of so many parts of its life.
+/// Something short-lived becomes urgent only in the last of this many parts of its lifetime.
 const LIFE_PARTS: u64 = 4;
 
 pub(super) fn key_pairs(node: &Node) -> Vec<Problem> {
-    let read = node.directory().and_then(|directory| {
-        let problems = directory.read_stale(|view| {
-            let pairs = view.machine.key_pairs();
-            pairs
-                .flat_map(|pair| [key_pair(pair, view.now), former_secret(pair, view.now)])
-                .flatten()
-                .collect()
-        });
-        problems.ok()
+    let Some(directory) = node.directory() else { return Vec::new() };
+
+    let read = directory.read_stale(|view| {
+        let mut problems = Vec::new();
+        for pair in view.machine.key_pairs() {
+            problems.extend(key_pair(pair, view.now));
+            problems.extend(former_secret(pair, view.now));
+        }
+        problems
     });
     read.unwrap_or_default()
 }
 
-/// It stays for a day after the end, because a program that is locked out shows nowhere else.
+/// The problem stays for a day after the expiry, because a program that is locked out shows nowhere else.
 fn key_pair(pair: &KeyPair, now: TimestampMs) -> Option<Problem> {
     let end = pair.expires?;
     let unused_ms = now.since(pair.last_used?);
@@ -65,11 +65,12 @@ fn former_secret(pair: &KeyPair, now: TimestampMs) -> Option<Problem> {
     }
 
     let is_close = end.since(now) < end.since(pair.rotated) / LIFE_PARTS;
+    let is_recently_used = unused_ms < now.since(pair.rotated) / LIFE_PARTS;
     Some(Problem {
         reason: format!("the former secret of key pair {} is in use, and expires", name_of(pair)),
         advice: "Give the new secret to all its programs.".to_owned(),
         command: "tercet key list".to_owned(),
-        ..ending(end, now, unused_ms, is_close && unused_ms < now.since(pair.rotated) / LIFE_PARTS)
+        ..ending(end, now, unused_ms, is_close && is_recently_used)
     })
 }
 

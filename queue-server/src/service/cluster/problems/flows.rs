@@ -25,6 +25,7 @@ pub(super) fn add_to_report(
     let problems = shard.read_stale(|view| {
         let machine = view.machine;
         let blocked = machine.blocked().into_iter().map(|it| not_delivered(&it, view.now));
+
         let subscriptions =
             machine.topic_names().flat_map(|(id, _)| machine.subscription_names(id));
         let failing = subscriptions.filter_map(|(queue, _)| {
@@ -32,12 +33,15 @@ pub(super) fn add_to_report(
             dropping(&status, machine.recently_expired(queue, view.now))
                 .or_else(|| failing(&status, view.now))
         });
+
         let paused = machine
             .flows()
             .filter(|(_, flow)| flow.is_paused)
             .map(|(id, flow)| paused(machine, id, &flow));
+
         one_for_each_reason(blocked.chain(failing).chain(paused))
     })?;
+
     report.problems.extend(problems);
     report.dead_letter_routes.extend(shard.with_machine(dead_letter_routes)?);
     Ok(())
@@ -51,13 +55,15 @@ fn dead_letter_routes(machine: &QueueMachine) -> BTreeSet<DeadLetterRoute> {
     routes.collect()
 }
 
-/// A topic can have hundreds of subscriptions. The first one stands for the others.
+/// Keeps the first problem with each reason, and adds the number of the others. A topic can have hundreds of
+/// subscriptions with the same problem.
 fn one_for_each_reason(problems: impl Iterator<Item = Problem>) -> Vec<Problem> {
     let mut by_reason: BTreeMap<String, (Problem, u64)> = BTreeMap::new();
     for problem in problems {
         let entry = by_reason.entry(problem.reason.clone());
         entry.and_modify(|(_, others)| *others += 1).or_insert((problem, 0));
     }
+
     let with_count = by_reason.into_values().map(|(first, others)| match others {
         0 => first,
         _ => Problem {
@@ -70,7 +76,7 @@ fn one_for_each_reason(problems: impl Iterator<Item = Problem>) -> Vec<Problem> 
 
 fn not_delivered(blocked: &BlockedMessages, now: TimestampMs) -> Problem {
     let BlockedMessages { topic, name, target, reason, since, waiting } = blocked;
-    let (advice, next) = match reason {
+    let (advice, next_command) = match reason {
         BlockedReason::QueueMissing => {
             ("Create that queue.", command("queue create", &[target], &[]))
         }
@@ -81,9 +87,11 @@ fn not_delivered(blocked: &BlockedMessages, now: TimestampMs) -> Problem {
             ("Make room, or raise the quota.", "tercet quota list".to_owned())
         }
     };
+
     // Expired messages stay visible meanwhile, and are not counted.
     let messages =
         if *waiting == 0 { "expired messages".to_owned() } else { plural(*waiting, "message") };
+
     let kind = ProblemKind::NotDelivered;
     let (source, mut problem) = match topic {
         Some(topic) => (
@@ -92,7 +100,8 @@ fn not_delivered(blocked: &BlockedMessages, now: TimestampMs) -> Problem {
         ),
         None => ("It".to_owned(), of_queue(kind, name, "its dead-letter queue takes no messages")),
     };
-    // The publisher notices nothing, and the copies wait for a day at most.
+
+    // This is critical because the publisher notices nothing, and the copies wait for a day at most.
     if topic.is_some() && *reason != BlockedReason::QueueMissing {
         CRITICAL.clone_into(&mut problem.severity);
     }
@@ -103,15 +112,19 @@ fn not_delivered(blocked: &BlockedMessages, now: TimestampMs) -> Problem {
             duration(now.since(*since) / 1_000)
         ),
         advice: advice.to_owned(),
-        command: next,
+        command: next_command,
         ..problem
     }
 }
 
 /// As in SNS, a subscription without a dead-letter queue drops what it cannot deliver.
 fn dropping(status: &SubscriptionStatus, dropped: u64) -> Option<Problem> {
+    if dropped == 0 {
+        return None;
+    }
+
     let SubscriptionStatus { topic_name, name, .. } = status;
-    (dropped > 0).then(|| Problem {
+    Some(Problem {
         details: format!(
             "Subscription {name} has just dropped {} that it could not deliver.",
             plural(dropped, "message")
@@ -122,7 +135,7 @@ fn dropping(status: &SubscriptionStatus, dropped: u64) -> Option<Problem> {
     })
 }
 
-/// The reason is the same whether it retries or drops, so that its alert goes on.
+/// The reason is the same whether the subscription retries or drops, so that its alert keeps firing.
 fn of_subscription(topic: &str, name: &str) -> Problem {
     Problem {
         command: command("subscription describe", &[topic, name], &[]),
@@ -131,12 +144,22 @@ fn of_subscription(topic: &str, name: &str) -> Problem {
 }
 
 fn failing(status: &SubscriptionStatus, now: TimestampMs) -> Option<Problem> {
-    let failure = status.failing.filter(|it| it.blocked.is_none() && !status.is_paused)?;
+    // A blocked or paused subscription has a problem of its own.
+    let failure = status.failing?;
+    if failure.blocked.is_some() || status.is_paused {
+        return None;
+    }
+
     let failing_ms = now.since(failure.since);
+
     let SubscriptionStatus { topic_name, name, counts, .. } = status;
     let left = counts.visible + counts.leased + counts.delayed;
     // Without messages, no success could end the problem.
-    (failing_ms >= MIN_FAILING_MS && left > 0).then(|| Problem {
+    if failing_ms < MIN_FAILING_MS || left == 0 {
+        return None;
+    }
+
+    Some(Problem {
         details: format!(
             "No delivery of subscription {name} has succeeded for {}, in {}. It has {} left.",
             duration(failing_ms / 1_000),

@@ -1,6 +1,6 @@
-//! The one list of what needs attention. It serves the console, `tercet cluster status` and the
-//! metrics, and through them the alerts. Any node makes it, from the status of all nodes and a report
-//! of each shard.
+//! The list of what needs an operator's attention. It is the single source for the console, for `tercet
+//! cluster status` and for the metrics, and through them for the alerts. Any node can make it, from the status
+//! of all nodes and a report of each shard.
 //!
 //! Invariant: no rule reads what only the leader knows. So all replicas of a shard report the same,
 //! and a failover neither raises a problem nor ends one.
@@ -53,9 +53,10 @@ pub(in crate::service) async fn list_problems(
     request: ListProblemsRequest,
 ) -> ServiceResult<ListProblemsReply> {
     let mut list = service.problem_list().lock().await;
-    if list.made_at.is_none_or(|made_at| made_at.elapsed() >= REUSE_FOR) {
+    if list.is_older_than(REUSE_FOR) {
         renew(service, &mut list).await;
     }
+
     let mut problems = visible_problems(&list, &|permission, name| caller.may(permission, name));
     if !request.ungrouped {
         problems = problem_list::group(&problems);
@@ -84,7 +85,7 @@ pub(crate) async fn log_problems(service: QueueService) {
 
         let mut list = service.problem_list().lock().await;
         // Usually Prometheus has just asked.
-        if list.made_at.is_none_or(|made_at| made_at.elapsed() >= PROBLEM_LOG_INTERVAL) {
+        if list.is_older_than(PROBLEM_LOG_INTERVAL) {
             renew(&service, &mut list).await;
         }
         log.update(&visible_problems(&list, &|_, _| true));
@@ -97,6 +98,7 @@ pub(in crate::service) async fn shard_problems_in(
     read_replica(leader.service, leader.shard.clone()).await
 }
 
+/// Asks all nodes and shards again, and replaces the list.
 async fn renew(service: &QueueService, list: &mut ProblemList) {
     let shards = service.node().shard_ids();
     let reports = join_all(shards.iter().map(|shard| ask_shard(service, *shard)));
@@ -108,7 +110,7 @@ async fn renew(service: &QueueService, list: &mut ProblemList) {
         }
     }
 
-    let is_recent = list.made_at.is_some_and(|made_at| made_at.elapsed() < MAX_GAP);
+    let is_recent = !list.is_older_than(MAX_GAP);
     let now_ms = service.node().replica().clock().now_ms();
     let mut of_cluster = problem_list::of_cluster(&health);
     of_cluster.extend(expiring::key_pairs(service.node()));
@@ -116,18 +118,24 @@ async fn renew(service: &QueueService, list: &mut ProblemList) {
     if !health.is_unavailable {
         of_cluster.extend(shards.iter().filter_map(|shard| missing_report(list, *shard)));
     }
+
+    // A problem that was in the last list keeps the time at which it began.
     for problem in &mut of_cluster {
         let known = list.of_cluster.iter().find(|it| is_recent && it.reason == problem.reason);
         problem.since_ms = known.map_or(now_ms, |known| known.since_ms);
     }
+
     list.of_cluster = of_cluster;
     list.health = health;
     list.made_at = Some(Instant::now());
 }
 
 fn missing_report(list: &ProblemList, shard: ShardId) -> Option<Problem> {
-    let is_missing = list.reported_at.get(&shard).is_none_or(|at| at.elapsed() > MAX_REPORT_AGE);
-    is_missing.then(|| Problem {
+    if list.reported_at.get(&shard).is_some_and(|at| at.elapsed() <= MAX_REPORT_AGE) {
+        return None;
+    }
+
+    Some(Problem {
         reason: format!("shard {} has not reported the problems of its queues in time", shard.0),
         advice: "It is still checking them, so ask again.".to_owned(),
         ..ProblemKind::ClusterWarning.problem()
@@ -138,6 +146,7 @@ async fn cluster_health(service: &QueueService) -> HealthReport {
     let statuses = statuses(service, HEALTH_STATUS_TIMEOUT).await.into_iter();
     let nodes: Vec<_> = statuses.map(|(peer, status)| (peer.node.to_string(), status)).collect();
     let states: Vec<_> = nodes.iter().map(|(node, status)| (node.as_str(), status)).collect();
+
     let mut report = HealthReport::default();
     report.add_nodes("queue ", &states);
     report
@@ -149,6 +158,7 @@ async fn ask_shard(service: &QueueService, shard: ShardId) -> Option<ShardProble
     if let Ok(Ok(report)) = timeout(HEALTH_STATUS_TIMEOUT, of_leader).await {
         return Some(report);
     }
+
     let of_replica = read_replica(service, service.node().shard(shard)?);
     timeout(HEALTH_STATUS_TIMEOUT, of_replica).await.ok()?.ok()
 }
@@ -163,42 +173,20 @@ async fn read_replica(
     let report = tercet_runtime::run_blocking(move || {
         let mut report = ShardProblems::default();
         queues::add_to_report(&node, &shard, &mut report)?;
-        report
-            .problems
-            .extend(shard.read_stale(|view| expiring::overrides(view.machine, view.now))?);
+        let overrides = shard.read_stale(|view| expiring::overrides(view.machine, view.now))?;
+        report.problems.extend(overrides);
         flows::add_to_report(&shard, &mut report)?;
         ServiceResult::Ok(report)
     });
+
     let scan = async { report.await.map_err(ServiceError::not_applied)? };
     service.shard_scans().run(id, Box::pin(scan)).await
 }
 
 /// Combines the reports for a caller who has the permissions for which `may` is true.
 fn visible_problems(list: &ProblemList, may: &dyn Fn(Permission, &str) -> bool) -> Vec<Problem> {
-    let mut sources: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for route in list.shards.values().flat_map(|shard| &shard.dead_letter_routes) {
-        let readable = may(Permission::Read, &route.source).then_some(route.source.as_str());
-        sources.entry(&route.target).or_default().extend(readable);
-    }
-    let backlogs = list.shards.values().flat_map(|shard| &shard.visible);
-    let dead_letters = backlogs.filter_map(|(queue, visible)| {
-        Some(queues::dead_letters(queue, *visible, sources.get(queue.as_str())?))
-    });
-    let mut without_consumers: BTreeSet<&str> = sources.keys().copied().collect();
-    for queue in list.shards.values().flat_map(|shard| &shard.work_queues) {
-        without_consumers.remove(queue.as_str());
-    }
-    let reported = list.shards.values().flat_map(|shard| &shard.problems);
-    let reported = reported.filter(|it| {
-        !(without_consumers.contains(it.queue.as_str()) && queues::blames_consumers(it))
-    });
-    // While a queue migrates, two shards report it.
-    let mut seen = BTreeSet::new();
-    let mut problems: Vec<Problem> = dead_letters
-        .chain(reported.cloned())
-        .filter(|it| may(Permission::Read, problem_list::subject_of(it)))
-        .filter(|it| seen.insert(it.reason.clone()))
-        .collect();
+    let mut problems = problems_of_shards(list, may);
+
     for problem in &mut problems {
         // Only an inspection shows whose messages a queue has.
         if ProblemKind::TenantFlood.matches(problem) && !may(Permission::Operate, &problem.queue) {
@@ -210,6 +198,7 @@ fn visible_problems(list: &ProblemList, may: &dyn Fn(Permission, &str) -> bool) 
                 .push_str(" This may be out of date, because the cluster is unavailable.");
         }
     }
+
     if may(Permission::Read, ALL) {
         problems.extend(list.of_cluster.iter().cloned());
     } else {
@@ -217,4 +206,39 @@ fn visible_problems(list: &ProblemList, may: &dyn Fn(Permission, &str) -> bool) 
     }
     problem_list::sort(&mut problems);
     problems
+}
+
+/// The problems of the queues and topics that the caller may read.
+fn problems_of_shards(list: &ProblemList, may: &dyn Fn(Permission, &str) -> bool) -> Vec<Problem> {
+    // Each dead-letter queue, with those of its sources that the caller may read.
+    let mut sources: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for route in list.shards.values().flat_map(|shard| &shard.dead_letter_routes) {
+        let readable = sources.entry(&route.target).or_default();
+        if may(Permission::Read, &route.source) {
+            readable.insert(&route.source);
+        }
+    }
+
+    let backlogs = list.shards.values().flat_map(|shard| &shard.visible);
+    let dead_letters = backlogs.filter_map(|(queue, visible)| {
+        Some(queues::dead_letters(queue, *visible, sources.get(queue.as_str())?))
+    });
+
+    // A queue that only takes dead letters needs no consumers.
+    let mut without_consumers: BTreeSet<&str> = sources.keys().copied().collect();
+    for queue in list.shards.values().flat_map(|shard| &shard.work_queues) {
+        without_consumers.remove(queue.as_str());
+    }
+    let reported = list.shards.values().flat_map(|shard| &shard.problems);
+    let reported = reported.filter(|it| {
+        !without_consumers.contains(it.queue.as_str()) || !queues::blames_consumers(it)
+    });
+
+    // While a queue migrates, two shards report it.
+    let mut seen = BTreeSet::new();
+    dead_letters
+        .chain(reported.cloned())
+        .filter(|it| may(Permission::Read, problem_list::subject_of(it)))
+        .filter(|it| seen.insert(it.reason.clone()))
+        .collect()
 }

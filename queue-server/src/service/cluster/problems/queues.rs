@@ -17,11 +17,11 @@ use crate::service::error::ServiceResult;
 use crate::service::metrics::samples::Trend;
 use crate::service::parts::problem_list::ShardProblems;
 
-/// Units of these four: seconds. What lasts less than this is no problem yet.
+/// What lasts less than this is no problem yet.
 const PATIENCE_S: u64 = 60;
 /// A backlog is a problem if its consumers need this long for it.
 const MIN_WORK_S: u64 = 10 * 60;
-/// A message that has waited this long is one, however fast the others are consumed.
+/// A message that has waited this long is a problem, however fast the others are consumed.
 const MAX_WAIT_S: u64 = 3_600;
 const DAY_S: u64 = 86_400;
 /// A tenant floods a queue with this many visible messages, if they are this share of all.
@@ -50,11 +50,11 @@ struct QueueFacts {
     max_half_messages: u64,
     /// The half messages that are undecided [`PATIENCE_S`] after their first check was due.
     overdue_half_messages: u64,
-    /// The schedules that are late, each with its lateness.
+    /// The names of the schedules that are late, each with its lateness in seconds.
     late_schedules: Vec<(String, u64)>,
     trend: Trend,
     totals: QueueTotals,
-    /// The redrive that is running, with its age.
+    /// The redrive that is running, with its age in seconds.
     redrive: Option<(RedriveJob, u64)>,
 }
 
@@ -66,16 +66,18 @@ pub(super) fn add_to_report(
 ) -> ServiceResult<()> {
     let ids: Vec<QueueId> =
         shard.with_machine(|machine| machine.queue_names().map(|(id, _)| id).collect())?;
-    let is_held = shard.is_restored();
+    let is_restored = shard.is_restored();
+
     for id in ids {
         let Some(mut queue) = shard.read_stale(|view| QueueFacts::read(node, view, id))? else {
             continue;
         };
-        if is_held {
-            // After a restore nothing expires and no schedule sends. The health says so.
+        if is_restored {
+            // After a restore, expiry and schedules are suspended. The health report says so.
             queue.expires_in_s = None;
             queue.late_schedules.clear();
         }
+
         report.problems.extend(queue.problems());
         if queue.visible > 0 && queue.is_for_work() {
             report.work_queues.push(queue.name.clone());
@@ -96,31 +98,41 @@ impl QueueFacts {
     /// Returns `None` if the queue is gone. A row that cannot be read is a problem of the replica,
     /// which reports it itself.
     fn read(node: &Node, view: &View<'_, QueueMachine>, id: QueueId) -> Option<Self> {
-        let (machine, now) = (view.machine, view.now);
+        let machine = view.machine;
+        let now = view.now;
         let status = machine.status(id)?;
         let attributes = status.attributes.in_effect();
+
         let paused_tenants = attributes.tenants.iter().filter(|(_, limits)| limits.is_paused);
         let paused_tenants: Vec<String> = paused_tenants.map(|(name, _)| name.clone()).collect();
+
         let visible = status.counts.visible;
         let oldest_visible = machine.oldest_unpaused(view.rows, id).ok().flatten();
         let waited_s = oldest_visible.map_or(0, |oldest| seconds_between(oldest, now));
+
         let is_large_and_old = visible >= MIN_FLOOD_MESSAGES && waited_s >= PATIENCE_S;
         let needs_tenants = is_large_and_old || (visible > 0 && !paused_tenants.is_empty());
-        let inspection = needs_tenants.then(|| machine.inspect(view.rows, id).ok()).flatten();
-        // The owner has asked for their end, but not for a pause that brings it about.
+        let inspection = if needs_tenants { machine.inspect(view.rows, id).ok() } else { None };
+
+        // With a time to live, the owner wants old messages to expire, though not because of a pause. And
+        // messages that become dead letters at their expiry are not lost.
         let has_time_to_live = attributes.drop_expired && !attributes.is_paused;
-        let oldest = machine.oldest_unconsumed(view.rows, id).ok().flatten();
-        let expiry = match oldest {
-            // Such messages are not lost. They become a problem of the dead-letter queue.
-            _ if machine.keeps_expired_messages(id) => None,
-            _ if has_time_to_live => None,
-            Some(enqueued) => machine.expiry(id, enqueued),
-            None => None,
+        let expiry = match machine.oldest_unconsumed(view.rows, id) {
+            Ok(Some(enqueued)) if !has_time_to_live && !machine.keeps_expired_messages(id) => {
+                machine.expiry(id, enqueued)
+            }
+            _ => None,
         };
-        let late_schedules = machine.schedules(id).filter_map(|schedule| {
-            let late_s = seconds_between(schedule.due()?, now);
-            (late_s >= PATIENCE_S).then(|| (schedule.name.clone(), late_s))
-        });
+
+        let mut late_schedules = Vec::new();
+        for schedule in machine.schedules(id) {
+            let Some(due) = schedule.due() else { continue };
+            let late_s = seconds_between(due, now);
+            if late_s >= PATIENCE_S {
+                late_schedules.push((schedule.name.clone(), late_s));
+            }
+        }
+
         let redrive = machine.redrives_of(id).find(|job| job.state == RedriveState::Running);
         Some(Self {
             visible,
@@ -135,7 +147,7 @@ impl QueueFacts {
             half_messages: status.counts.half,
             max_half_messages: attributes.max_messages.min(MAX_HALF_MESSAGES_PER_QUEUE),
             overdue_half_messages: machine.overdue_half_messages(id, now, PATIENCE_S * 1_000),
-            late_schedules: late_schedules.collect(),
+            late_schedules,
             trend: node.samples.trend(&status, waited_s),
             redrive: redrive.map(|job| (job.clone(), seconds_between(job.started, now))),
             totals: status.totals,
@@ -162,6 +174,7 @@ impl QueueFacts {
         .into_iter()
         .flatten()
         .collect();
+
         // A cause hides its effects: a paused queue has no consumer, and one without has a backlog.
         let causes: Vec<Problem> = match self.paused() {
             Some(paused) => vec![paused],
@@ -199,7 +212,11 @@ impl QueueFacts {
     }
 
     fn expiring(&self) -> Option<Problem> {
-        let left_s = self.expires_in_s.filter(|it| *it < self.retention_s / RETENTION_PARTS)?;
+        let left_s = self.expires_in_s?;
+        if left_s >= self.retention_s / RETENTION_PARTS {
+            return None;
+        }
+
         let details = format!(
             "The oldest message will be deleted in {}, at the end of the retention of {}.",
             duration(left_s),
@@ -208,6 +225,7 @@ impl QueueFacts {
         let kind = ProblemKind::MessagesExpiring;
         let mut problem =
             self.problem(kind, "messages will expire soon", details, "Get them consumed now.");
+
         let longer_s = (2 * self.retention_s).next_multiple_of(DAY_S).min(MAX_RETENTION_S.into());
         if longer_s > self.retention_s {
             let days = format!("{}d", longer_s / DAY_S);
@@ -219,17 +237,24 @@ impl QueueFacts {
     }
 
     fn expired(&self) -> Option<Problem> {
-        let count = Some(self.recently_expired).filter(|count| *count > 0)?;
+        if self.recently_expired == 0 {
+            return None;
+        }
+
         let details = format!(
             "It has just lost {} that nobody consumed within the retention.",
-            plural(count, "message")
+            plural(self.recently_expired, "message")
         );
         let advice = "Find out why messages wait, and have the lost ones sent again.";
         Some(self.problem(ProblemKind::MessagesExpired, "messages have expired", details, advice))
     }
 
     fn blocked_redrive(&self) -> Option<Problem> {
-        let (job, age_s) = self.redrive.as_ref().filter(|(_, age_s)| *age_s >= PATIENCE_S)?;
+        let (job, age_s) = self.redrive.as_ref()?;
+        if *age_s < PATIENCE_S {
+            return None;
+        }
+
         let details = format!("It began {} ago, and waits: {}.", duration(*age_s), job.blocked?);
         let advice = "Create its target or make room there, or cancel the redrive.";
         Some(Problem {
@@ -271,13 +296,15 @@ impl QueueFacts {
     }
 
     fn paused(&self) -> Option<Problem> {
-        self.is_paused.then(|| {
-            let details = format!("Receives return nothing. {}", self.waiting_text());
-            let advice = "Resume the queue when its workers are ready.";
-            Problem {
-                command: command("queue resume", &[&self.name], &[]),
-                ..self.problem(ProblemKind::QueuePaused, "it is paused", details, advice)
-            }
+        if !self.is_paused {
+            return None;
+        }
+
+        let details = format!("Receives return nothing. {}", self.waiting_text());
+        let advice = "Resume the queue when its workers are ready.";
+        Some(Problem {
+            command: command("queue resume", &[&self.name], &[]),
+            ..self.problem(ProblemKind::QueuePaused, "it is paused", details, advice)
         })
     }
 
@@ -293,8 +320,11 @@ impl QueueFacts {
     }
 
     fn blocked_group(&self) -> Option<Problem> {
-        let groups = Some(self.blocked_groups).filter(|groups| *groups > 0)?;
-        let groups = plural(groups, "message group");
+        if self.blocked_groups == 0 {
+            return None;
+        }
+
+        let groups = plural(self.blocked_groups, "message group");
         let details =
             format!("It has {groups} blocked by a failing message. {}", self.waiting_text());
         let advice = "Find the blocking message, and delete or move it.";
@@ -302,7 +332,11 @@ impl QueueFacts {
     }
 
     fn no_consumer(&self) -> Option<Problem> {
-        let unserved_s = Some(self.trend.unserved_s).filter(|it| *it >= PATIENCE_S)?;
+        let unserved_s = self.trend.unserved_s;
+        if unserved_s < PATIENCE_S {
+            return None;
+        }
+
         let details = format!(
             "Nobody has received a message for {}. {}",
             duration(unserved_s),
@@ -313,11 +347,15 @@ impl QueueFacts {
     }
 
     fn flood(&self) -> Option<Problem> {
+        if self.waited_s < PATIENCE_S {
+            return None;
+        }
+
+        let min_messages = MIN_FLOOD_MESSAGES.max(self.unpaused() * MIN_FLOOD_PERCENT / 100);
         let tenant = self.tenants.iter().find(|tenant| {
-            tenant.visible >= MIN_FLOOD_MESSAGES.max(self.unpaused() * MIN_FLOOD_PERCENT / 100)
-                && tenant.limit != Some(ReachedLimit::Paused)
-                && self.waited_s >= PATIENCE_S
+            tenant.visible >= min_messages && tenant.limit != Some(ReachedLimit::Paused)
         })?;
+
         let TenantLoad { name, visible, .. } = tenant;
         let details = format!("{visible} of the {} waiting messages are of {name}.", self.visible);
         let advice = "Look at its messages. Then limit or pause the tenant, or remove them.";
@@ -332,13 +370,16 @@ impl QueueFacts {
         let waiting = self.unpaused();
         // The growth may be that of a paused tenant.
         let growth = if waiting == self.visible { growth } else { 0 };
+
         // The time for the waiting messages at the present rate, if no further one arrived.
         let work_s = (waiting * span_s).checked_div(consumed);
         let is_slow = span_s >= PATIENCE_S && work_s.unwrap_or(self.waited_s) >= MIN_WORK_S;
         let is_old = self.waited_s >= MAX_WAIT_S;
-        if waiting == 0 || !(growth > 0 || is_slow || is_old) {
+        let is_behind = growth > 0 || is_slow || is_old;
+        if waiting == 0 || !is_behind {
             return None;
         }
+
         let outlook = match (work_s, (waiting * span_s).checked_div(shrunk)) {
             _ if growth > 0 => format!("It has grown by {growth} in the last minutes."),
             (Some(_), Some(drain_s)) => format!("It will drain in about {}.", duration(drain_s)),
@@ -348,6 +389,7 @@ impl QueueFacts {
             ),
             (None, _) => "It does not drain, because no message is being deleted.".to_owned(),
         };
+
         let details = format!("{} {outlook}", self.waiting_text());
         let advice = "Add workers, or raise the limit that holds the messages back.";
         Some(self.problem(ProblemKind::Backlog, "its consumers do not keep up", details, advice))

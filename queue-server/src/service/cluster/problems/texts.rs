@@ -23,6 +23,8 @@ pub(super) fn command(words: &str, names: &[&str], flags: &[(&str, &str)]) -> St
         format!("--{flag}{separator}{}", quoted(value))
     });
     let quoted_names = names.iter().map(|name| quoted(name));
+
+    // A name that looks like a flag must come after `--`.
     let arguments: Vec<String> = if names.iter().any(|name| name.starts_with('-')) {
         flags.chain(["--".to_owned()]).chain(quoted_names).collect()
     } else {

@@ -19,9 +19,10 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use tercet_machine::{RequestId, ShardId};
-use tercet_queue_core::TopicCommand;
 use tercet_queue_core::limits::MAX_BATCH;
-use tercet_queue_core::{Command, MessageVolume, QueueMachine, Refusal, matches_pattern};
+use tercet_queue_core::{
+    Command, MessageVolume, QueueMachine, Refusal, TopicCommand, matches_pattern,
+};
 use tercet_queue_directory::{Quota, Teams};
 use tercet_replica::{PendingReply, RaftGroup};
 use tokio::time::Instant;
@@ -36,8 +37,8 @@ pub(crate) struct Quotas {
     teams: RwLock<Arc<Teams>>,
     /// By the patterns of the quotas.
     meters: Mutex<BTreeMap<String, Meter>>,
-    /// The topics of this node's shards for which the disk has no more room, each with the subscription whose copies
-    /// fill it.
+    /// The topics of this node's shards that refuse publishes, because the backlog of a subscription would
+    /// fill the disk. The value is the name of that subscription.
     overflowing: Mutex<BTreeMap<String, String>>,
     /// Wakes the monitor, which sleeps while there is neither a quota nor a publish.
     has_work: tokio::sync::Notify,
@@ -62,8 +63,8 @@ struct Meter {
     admitted_bytes: u64,
     /// The messages that this node has admitted since its last report.
     own_sends: u64,
-    /// The leader of the directory that answered the last report, and its sum of all sends.
-    last_total: Option<(u64, u64)>,
+    /// The answer to this node's last report.
+    last_total: Option<TotalSends>,
     /// What the nodes have reported to this one as the leader of the directory.
     reported: monitor::Usage,
     /// A token bucket for one second of sends. Those of other nodes are taken out when they are
@@ -76,10 +77,17 @@ struct Meter {
     sends_per_s: u64,
 }
 
+/// The sum of all sends that were reported to one leader of the directory.
+#[derive(Clone, Copy)]
+struct TotalSends {
+    leader: u64,
+    sends: u64,
+}
+
 /// A command that is queued for the log.
 pub(crate) struct Proposed {
     pub(crate) reply: PendingReply,
-    /// Whether its team has room for the leases of another receive.
+    /// Whether the team's share of the messages in flight allows another receive.
     pub(crate) may_receive: bool,
     /// Keep the value until the reply has come; see `Turn::begin_creation`.
     _creating: Option<tokio::sync::OwnedMutexGuard<()>>,
@@ -108,7 +116,9 @@ impl Meter {
     }
 
     fn refill(&mut self) {
-        let (now, rate) = (Instant::now(), self.quota.max_sends_per_s.unwrap_or(0) as f64);
+        let now = Instant::now();
+        let rate = self.quota.max_sends_per_s.unwrap_or(0) as f64;
+
         self.tokens = rate.min(self.tokens + rate * (now - self.refilled).as_secs_f64());
         self.refilled = now;
     }
@@ -121,29 +131,37 @@ impl Meter {
         }
     }
 
-    /// Checks that the messages fit, and that the bucket has `tokens`.
+    /// Checks that the messages fit, and that the bucket has `tokens`. Refuses: `StorageQuotaExceeded`.
+    /// Errors: `RateLimited`.
     fn check(&mut self, volume: MessageVolume, tokens: u64) -> ServiceResult<()> {
         self.refill();
         let Quota { pattern, max_stored_bytes, max_sends_per_s, .. } = &self.quota;
+
         let stored = self.stored_bytes();
-        if let Some(max) = max_stored_bytes.filter(|max| stored + volume.bytes > *max) {
+        if let Some(max) = *max_stored_bytes
+            && stored + volume.bytes > max
+        {
             // The text has no changing number, so that the audit log can count its repeats.
             return Err(ServiceRefusal::StorageQuotaExceeded.because(format!(
                 "the quota {pattern} allows {max} stored bytes, and these messages do not fit; \
                  consume messages, or have it raised; see: tercet quota list"
             )));
         }
+
         let missing = tokens as f64 - self.tokens;
-        match max_sends_per_s.filter(|_| missing > 0.0) {
-            Some(max) => Err(ServiceError::RateLimited {
+        if let Some(max) = *max_sends_per_s
+            && missing > 0.0
+        {
+            return Err(ServiceError::RateLimited {
                 text: format!("the quota {pattern} allows {max} sends per second; retry later"),
                 retry_after: Duration::from_secs_f64(missing / max.max(1) as f64),
-            }),
-            None => Ok(()),
+            });
         }
+        Ok(())
     }
 }
 
+/// Whether a flow from `source` to `target` enters the quota with this pattern from outside.
 fn is_entered(pattern: &str, source: &str, target: &str) -> bool {
     matches_pattern(pattern, target) && !matches_pattern(pattern, source)
 }
@@ -162,26 +180,26 @@ impl Quotas {
     /// The use of the quota with this pattern.
     pub(in crate::service) fn use_of(&self, pattern: &str) -> QuotaUse {
         let meters = self.meters.lock();
-        meters.get(pattern).map_or_else(QuotaUse::default, |meter| QuotaUse {
-            stored_bytes: meter.stored_bytes(),
-            sends_per_s: meter.sends_per_s,
-        })
+        let Some(meter) = meters.get(pattern) else { return QuotaUse::default() };
+        QuotaUse { stored_bytes: meter.stored_bytes(), sends_per_s: meter.sends_per_s }
     }
 
     /// Fails if the topic `name` would refuse any message. A publish asks before it runs its filters.
     pub(in crate::service) fn check_not_exhausted(&self, name: &str) -> ServiceResult<()> {
         self.has_work.notify_one();
+
         if let Some(subscription) = self.overflowing.lock().get(name) {
             return Err(ServiceRefusal::StorageQuotaExceeded.because(format!(
                 "the messages that wait in subscription {subscription} of topic {name} would fill the disk; its \
                  subscriber must catch up, or the subscription must be deleted"
             )));
         }
+
         self.admit(name, MessageVolume::default())
     }
 
-    /// Whether `target` has a quota that does not also count `source`. Only such a one counts what flows
-    /// from there.
+    /// Whether `target` has a quota that does not also cover `source`. Only such a quota counts the messages
+    /// that flow between them.
     pub(in crate::service) fn meters_flow(&self, source: &str, target: &str) -> bool {
         self.meters.lock().keys().any(|pattern| is_entered(pattern, source, target))
     }
@@ -215,12 +233,15 @@ impl Quotas {
         Destinations::new(quotas.filter_map(|quota| quota.push_to.as_deref()))
     }
 
-    /// Forgets the turns that nobody uses.
+    /// Evicts the turns that nobody uses.
     pub(crate) fn prune(&self) {
         self.turns.prune();
     }
 
     /// Checks a command, and queues it for the log of a shard that this node leads.
+    ///
+    /// Refuses: a command that is too large, or exceeds its team's share or a quota of stored bytes. Errors:
+    /// `RateLimited`, `NotLeader`.
     pub(crate) async fn propose(
         &self,
         shard: &RaftGroup<QueueMachine>,
@@ -231,15 +252,18 @@ impl Quotas {
         let (name, work) = shard.with_machine(|machine| {
             (machine.payer_of(command).unwrap_or_default().to_owned(), machine.work_of(command))
         })?;
+
         let teams = self.teams();
         let team = teams.of(&name);
         let turn = self.turns.of(shard.id(), team.unwrap_or(&name));
-        let _creating = match team.is_some() && is_creation(command) {
-            true => Some(turn.begin_creation().await),
-            false => None,
+        let _creating = if team.is_some() && is_creation(command) {
+            Some(turn.begin_creation().await)
+        } else {
+            None
         };
-        let mut may_receive = true;
+
         // A retry gets the reply of its first attempt, whatever the limits say now.
+        let mut may_receive = true;
         if shard.is_new(request) {
             if let Some(team) = team {
                 let checked = shard.with_machine(|machine| {
@@ -248,17 +272,28 @@ impl Quotas {
                 });
                 checked?.map_err(|refusal| share_error(team, refusal))?;
             }
-            if self.has_quota(&name)
-                && let Some(volume) = self.volume_of(shard, &name, command)?
-            {
-                // Merged sends pass only if each would pass alone.
-                let tokens =
-                    if matches!(command, Command::Merged { .. }) { volume.count } else { 1 };
-                self.admit_where(|pattern| matches_pattern(pattern, &name), volume, tokens)?;
-            }
+            self.admit_command(shard, &name, command)?;
         }
+
         let reply = turn.propose(shard, request, command, work).await?;
         Ok(Proposed { reply, may_receive, _creating })
+    }
+
+    /// Counts the messages of a command against the quotas of `name`, unless one of them refuses it.
+    fn admit_command(
+        &self,
+        shard: &RaftGroup<QueueMachine>,
+        name: &str,
+        command: &Command,
+    ) -> ServiceResult<()> {
+        if !self.has_quota(name) {
+            return Ok(());
+        }
+        let Some(volume) = self.volume_of(shard, name, command)? else { return Ok(()) };
+
+        // A batch of sends passes only if each of them would pass by itself.
+        let tokens = if matches!(command, Command::Merged { .. }) { volume.count } else { 1 };
+        self.admit_where(|pattern| matches_pattern(pattern, name), volume, tokens)
     }
 
     /// What a command adds to the quotas of `name`. Copies for subscribers outside of them do not count.
@@ -292,7 +327,9 @@ impl Quotas {
         self.admit_where(|pattern| matches_pattern(pattern, name), volume, 1)
     }
 
-    /// A batch needs only one of the `tokens` of a rate, because it may be larger than the bucket.
+    /// Counts messages against all quotas whose pattern `applies`, unless one of them refuses. Each bucket
+    /// must have `tokens`. That may be fewer than there are messages, because one call can be larger than the
+    /// bucket, which then goes into debt.
     fn admit_where(
         &self,
         applies: impl Fn(&str) -> bool,
@@ -302,7 +339,10 @@ impl Quotas {
         let mut meters = self.meters.lock();
         let matching = meters.values_mut().filter(|meter| applies(&meter.quota.pattern));
         let mut matching: Vec<&mut Meter> = matching.collect();
-        matching.iter_mut().try_for_each(|meter| meter.check(volume, tokens))?;
+        for meter in &mut matching {
+            meter.check(volume, tokens)?;
+        }
+
         for meter in matching {
             meter.admitted_bytes += volume.bytes;
             meter.own_sends += volume.count;
@@ -311,9 +351,10 @@ impl Quotas {
         Ok(())
     }
 
-    /// Takes over what the directory has now.
+    /// Replaces the teams and quotas by those of the directory. A quota that stays keeps its measured use.
     fn replace(&self, teams: Teams, quotas: Vec<Quota>) {
         *self.teams.write() = Arc::new(teams);
+
         let mut meters = self.meters.lock();
         let mut old = std::mem::take(&mut *meters);
         for quota in quotas {
@@ -329,7 +370,7 @@ impl Quotas {
     }
 }
 
-/// Whether a command may take a lasting part of a small limit.
+/// Whether a command may permanently take a part of a small limit, such as the number of queues.
 const fn is_creation(command: &Command) -> bool {
     matches!(
         command,

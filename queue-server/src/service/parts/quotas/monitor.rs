@@ -5,22 +5,21 @@
 //! total back. So the number of calls does not depend on the number of shards.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_machine::ShardId;
-use tercet_queue_core::QueueMachine;
 use tercet_replica::RaftGroup;
 use tokio::time::{Instant, sleep};
 
 use crate::node::Node;
 use crate::service::parts::peer_calls::call_node;
-use crate::service::parts::quotas::Quotas;
 use crate::service::parts::quotas::stored_bytes::StoredBytes;
-use std::sync::Arc;
+use crate::service::parts::quotas::{Meter, Quotas, TotalSends};
 
 /// How often the use is measured, and exchanged between the nodes.
 const INTERVAL: Duration = Duration::from_millis(400);
-/// The pause between two looks at a directory that keeps changing.
+/// The pause between two reads of a directory that keeps changing.
 const DIRECTORY_PAUSE: Duration = Duration::from_millis(20);
 /// Pages of 128 rows that are read in one interval, for each shard that this node leads.
 const MEASURING_STEPS: usize = 32;
@@ -66,8 +65,10 @@ impl QuotaMonitor {
                 None => sleep(DIRECTORY_PAUSE).await,
             }
         };
+
         let mut applied = directory.applied_index();
         let quotas = &self.node.quotas;
+
         let follow_directory = async {
             loop {
                 if load_quotas(&self.node) {
@@ -79,6 +80,7 @@ impl QuotaMonitor {
                 }
             }
         };
+
         let follow_use = async {
             let mut measured = BTreeMap::new();
             loop {
@@ -89,6 +91,7 @@ impl QuotaMonitor {
                 tokio::join!(self.exchange_usage(), sleep(INTERVAL));
             }
         };
+
         tokio::select! {
             () = follow_directory => {}
             () = follow_use => {}
@@ -96,19 +99,28 @@ impl QuotaMonitor {
         }
     }
 
+    /// Measures the stored bytes in the shards that this node leads.
     fn measure_led_shards(&self, measured: &mut BTreeMap<ShardId, StoredBytes>) {
+        // The measurement includes what has been admitted so far, so that is subtracted afterwards.
         let meters = &self.node.quotas.meters;
-        let admitted =
-            |(pattern, meter): (&String, &super::Meter)| (pattern.clone(), meter.admitted_bytes);
-        let (patterns, admitted): (Vec<_>, Vec<_>) = meters.lock().iter().map(admitted).unzip();
+        let (patterns, admitted): (Vec<_>, Vec<_>) = meters
+            .lock()
+            .iter()
+            .map(|(pattern, meter)| (pattern.clone(), meter.admitted_bytes))
+            .unzip();
+
         let led: Vec<_> = self.node.shards().into_iter().filter(RaftGroup::is_leader).collect();
         measured.retain(|id, _| led.iter().any(|shard| shard.id() == *id));
-        let measure = |shard: &RaftGroup<QueueMachine>| {
-            let stored = measured.entry(shard.id()).or_default();
-            Some((shard.id(), stored.update(shard, &patterns, MEASURING_STEPS)?))
-        };
-        let results: Vec<_> =
-            tercet_runtime::run_in_place(|| led.iter().filter_map(measure).collect());
+
+        let mut results = Vec::new();
+        tercet_runtime::run_in_place(|| {
+            for shard in &led {
+                let stored = measured.entry(shard.id()).or_default();
+                if let Some(bytes) = stored.update(shard, &patterns, MEASURING_STEPS) {
+                    results.push((shard.id(), bytes));
+                }
+            }
+        });
 
         let usable_bytes = led.first().map_or(u64::MAX, RaftGroup::usable_disk_bytes);
         let overflowing = measured.values().flat_map(|shard| shard.overflowing(usable_bytes));
@@ -117,6 +129,7 @@ impl QuotaMonitor {
         let mut meters = meters.lock();
         for (pattern, admitted) in patterns.iter().zip(admitted) {
             let Some(meter) = meters.get_mut(pattern) else { continue };
+            // The quota may have been deleted and set again meanwhile, which resets its meter.
             meter.admitted_bytes = meter.admitted_bytes.saturating_sub(admitted);
             let in_shards =
                 results.iter().filter_map(|(shard, bytes)| Some((*shard, *bytes.get(pattern)?)));
@@ -130,56 +143,83 @@ impl QuotaMonitor {
             return;
         }
 
-        let led = self.node.shards().into_iter().filter(RaftGroup::is_leader);
-        let led: Vec<ShardId> = led.map(|shard| shard.id()).collect();
-        let usage = |(pattern, meter): (&String, &mut super::Meter)| {
-            let own = meter.stored_bytes.iter().filter(|(shard, _)| led.contains(shard));
-            let stored_bytes = own.map(|(shard, bytes)| (shard.0, *bytes)).collect();
-            (pattern.clone(), Usage { stored_bytes, sends: std::mem::take(&mut meter.own_sends) })
-        };
-        let quotas = self.node.quotas.meters.lock().iter_mut().map(usage).collect();
-        let report = UsageReport { quotas };
-        let answer = async {
-            let leader = self.node.directory()?.leader()?;
-            let total: UsageReport = match leader.node == self.node.replica().node() {
-                true => self.node.quotas.add_usage(report.clone()),
-                false => call_node(self.node.replica(), &leader, QUOTA_USAGE, &report, INTERVAL)
-                    .await
-                    .ok()?,
-            };
-            Some((leader.node, total))
-        };
-        let (leader, total) = answer.await.unwrap_or_default();
+        let report = self.take_report();
+        let (leader, total) = self.send_report(&report).await.unwrap_or_default();
+
         for (pattern, meter) in self.node.quotas.meters.lock().iter_mut() {
             meter.refill();
-            let total = total.quotas.get(pattern);
-            let last =
-                std::mem::replace(&mut meter.last_total, total.map(|total| (leader, total.sends)));
-            // The first answer of a leader may lack the reports of other nodes.
-            if let Some((total, own)) = total.zip(report.quotas.get(pattern))
-                && let Some((_, last_sends)) = last.filter(|(node, _)| *node == leader)
-            {
-                meter.stored_bytes.retain(|shard, _| own.stored_bytes.contains_key(&shard.0));
-                meter.other_bytes = total.stored_bytes.values().sum();
-                meter.count_sends(total.sends.saturating_sub(last_sends + own.sends));
-            }
-            let period = meter.rate_since.elapsed();
-            if period >= RATE_PERIOD {
-                let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
-                meter.sends_per_s = std::mem::take(&mut meter.recent_sends) * 1_000 / period_ms;
-                meter.rate_since = Instant::now();
-            }
+            meter.apply_total(leader, total.quotas.get(pattern), report.quotas.get(pattern));
+            meter.update_rate();
         }
+    }
+
+    /// The bytes in the shards that this node leads, and its sends since the last report.
+    fn take_report(&self) -> UsageReport {
+        let led = self.node.shards().into_iter().filter(RaftGroup::is_leader);
+        let led: Vec<ShardId> = led.map(|shard| shard.id()).collect();
+
+        let mut quotas = BTreeMap::new();
+        for (pattern, meter) in self.node.quotas.meters.lock().iter_mut() {
+            let own = meter.stored_bytes.iter().filter(|(shard, _)| led.contains(shard));
+            let stored_bytes = own.map(|(shard, bytes)| (shard.0, *bytes)).collect();
+            let sends = std::mem::take(&mut meter.own_sends);
+            quotas.insert(pattern.clone(), Usage { stored_bytes, sends });
+        }
+        UsageReport { quotas }
+    }
+
+    /// Returns the node that leads the directory, and the cluster's use according to it.
+    async fn send_report(&self, report: &UsageReport) -> Option<(u64, UsageReport)> {
+        let leader = self.node.directory()?.leader()?;
+        let total = if leader.node == self.node.replica().node() {
+            self.node.quotas.add_usage(report.clone())
+        } else {
+            call_node(self.node.replica(), &leader, QUOTA_USAGE, report, INTERVAL).await.ok()?
+        };
+        Some((leader.node, total))
+    }
+}
+
+impl Meter {
+    /// Takes the use of the other nodes from `total`, which `leader` has sent in reply to `own`.
+    fn apply_total(&mut self, leader: u64, total: Option<&Usage>, own: Option<&Usage>) {
+        let newest = total.map(|total| TotalSends { leader, sends: total.sends });
+        let last = std::mem::replace(&mut self.last_total, newest);
+
+        // The first answer of a leader may lack the reports of other nodes.
+        let (Some(total), Some(own), Some(last)) = (total, own, last) else { return };
+        if last.leader != leader {
+            return;
+        }
+
+        self.stored_bytes.retain(|shard, _| own.stored_bytes.contains_key(&shard.0));
+        self.other_bytes = total.stored_bytes.values().sum();
+        // The leader's sum falls back to zero if it restarts.
+        self.count_sends(total.sends.saturating_sub(last.sends + own.sends));
+    }
+
+    /// Updates the rate of sends that operators see, once in each [`RATE_PERIOD`].
+    fn update_rate(&mut self) {
+        let period = self.rate_since.elapsed();
+        if period < RATE_PERIOD {
+            return;
+        }
+
+        let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
+        self.sends_per_s = std::mem::take(&mut self.recent_sends) * 1_000 / period_ms;
+        self.rate_since = Instant::now();
     }
 }
 
 /// Takes the teams and quotas from this node's directory. Returns whether there is a quota.
 pub(in crate::service) fn load_quotas(node: &Node) -> bool {
-    let load = |directory: &tercet_queue_directory::DirectoryMachine| {
-        node.quotas.replace(directory.teams(), directory.quotas().cloned().collect());
-        directory.quotas().next().is_some()
-    };
-    node.directory().is_some_and(|directory| directory.with_machine(load) == Ok(true))
+    let Some(directory) = node.directory() else { return false };
+
+    let has_quotas = directory.with_machine(|machine| {
+        node.quotas.replace(machine.teams(), machine.quotas().cloned().collect());
+        machine.quotas().next().is_some()
+    });
+    has_quotas == Ok(true)
 }
 
 impl Quotas {
@@ -191,10 +231,12 @@ impl Quotas {
             let Some(total) = meters.get_mut(pattern).map(|meter| &mut meter.reported) else {
                 return false;
             };
+
             total.sends += usage.sends;
             total.stored_bytes.retain(|shard, _| !usage.stored_bytes.contains_key(shard));
             let other_bytes = total.stored_bytes.values().sum();
             total.stored_bytes.append(&mut usage.stored_bytes);
+
             *usage = Usage { stored_bytes: [(0, other_bytes)].into(), sends: total.sends };
             true
         });

@@ -49,8 +49,9 @@ impl WaitingCopies {
         copies.collect()
     }
 
-    /// Copies for a queue of another team count only once they are there. Otherwise they would use up the room
-    /// for which they wait. Those of a paused subscription do not count, because nobody can consume them.
+    /// Whether these copies count against a quota. Copies for a queue of another team count only once they
+    /// are in that queue. Otherwise they would use up the quota for which they wait. Those of a paused
+    /// subscription do not count, because nobody can consume them.
     fn count_against(&self, pattern: &str) -> bool {
         self.counters.count > 0
             && !self.is_paused
@@ -61,47 +62,69 @@ impl WaitingCopies {
 
 #[derive(Default)]
 struct MeasuredQueue {
-    /// The counters at the last look.
+    /// The counters at the last update.
     counters: StoredMessages,
     bytes: u64,
     /// Whether `bytes` is an estimate.
     is_estimate: bool,
-    /// The running pass, and whether the queue has changed since it began.
-    pass: Option<(Measurement, bool)>,
+    pass: Option<Pass>,
+}
+
+/// A running pass over the rows of a queue.
+#[derive(Default)]
+struct Pass {
+    progress: Measurement,
+    /// Whether the queue has changed since the pass began.
+    has_changed: bool,
 }
 
 /// The bytes of `count` messages of the average size in `volume`.
 fn at_average(volume: MessageVolume, count: u64) -> u64 {
-    let bytes = (u128::from(volume.bytes) * u128::from(count)).checked_div(volume.count.into());
-    bytes.map_or(0, |bytes| bytes.try_into().unwrap_or(u64::MAX))
+    if volume.count == 0 {
+        return 0;
+    }
+
+    let bytes = u128::from(volume.bytes) * u128::from(count) / u128::from(volume.count);
+    bytes.try_into().unwrap_or(u64::MAX)
 }
 
 impl MeasuredQueue {
+    /// Estimates the bytes from the change of the counters.
     fn update(&mut self, now: StoredMessages) {
         let before = std::mem::replace(&mut self.counters, now);
-        if before != now {
-            let count = before.count + now.added.count.saturating_sub(before.added.count);
-            let bytes = self.bytes + now.added.bytes.saturating_sub(before.added.bytes);
-            self.bytes = at_average(MessageVolume { count, bytes }, now.count);
-            self.is_estimate = now.count > 0;
-            self.pass = self.pass.filter(|_| self.is_estimate).map(|(pass, _)| (pass, true));
+        if before == now {
+            return;
+        }
+
+        let count = before.count + now.added.count.saturating_sub(before.added.count);
+        let bytes = self.bytes + now.added.bytes.saturating_sub(before.added.bytes);
+        self.bytes = at_average(MessageVolume { count, bytes }, now.count);
+
+        // The size of an empty queue is known exactly.
+        self.is_estimate = now.count > 0;
+        if !self.is_estimate {
+            self.pass = None;
+        } else if let Some(pass) = &mut self.pass {
+            pass.has_changed = true;
         }
     }
 
+    /// Reads the next page of rows. After the last one, the result replaces the estimate.
     fn measure(&mut self, shard: &RaftGroup<QueueMachine>, queue: QueueId) {
-        let (pass, has_changed) = self.pass.take().unwrap_or_default();
+        let Pass { progress, has_changed } = self.pass.take().unwrap_or_default();
+        let read = shard.read_stale(|view| view.machine.measure(view.rows, queue, progress));
         // After an error the estimate stays, and the pass begins again.
-        let Ok(Ok(pass)) = shard.read_stale(|view| view.machine.measure(view.rows, queue, pass))
-        else {
-            return;
-        };
-        if !pass.is_complete() {
-            self.pass = Some((pass, has_changed));
-        } else if pass.seen.count > 0 {
+        let Ok(Ok(progress)) = read else { return };
+
+        if !progress.is_complete() {
+            self.pass = Some(Pass { progress, has_changed });
+        } else if progress.seen.count > 0 {
             // A quota counts the plaintext.
-            let seals = pass.seen.count * SEAL_BYTES as u64;
-            let seen = MessageVolume { bytes: pass.seen.bytes.saturating_sub(seals), ..pass.seen };
-            (self.bytes, self.is_estimate) = (at_average(seen, self.counters.count), has_changed);
+            let MessageVolume { count, bytes } = progress.seen;
+            let plain =
+                MessageVolume { count, bytes: bytes.saturating_sub(count * SEAL_BYTES as u64) };
+            self.bytes = at_average(plain, self.counters.count);
+            self.is_estimate = has_changed;
         }
     }
 }
@@ -114,9 +137,10 @@ impl StoredBytes {
         patterns: &[String],
         steps: usize,
     ) -> Option<BTreeMap<String, u64>> {
-        let read =
-            |pattern: &String| shard.with_machine(|machine| machine.stored_messages(pattern)).ok();
-        let matching: Vec<_> = patterns.iter().map(read).collect::<Option<_>>()?;
+        let mut matching = Vec::with_capacity(patterns.len());
+        for pattern in patterns {
+            matching.push(shard.with_machine(|machine| machine.stored_messages(pattern)).ok()?);
+        }
         self.copies = shard.with_machine(WaitingCopies::of_shard).ok()?;
 
         let copies = self.copies.iter().map(|it| (it.queue, it.counters));
@@ -126,6 +150,7 @@ impl StoredBytes {
             self.queues.entry(id).or_default().update(counters);
         }
 
+        // The queues whose size is an estimate are read round-robin.
         for _ in 0..steps {
             let next = QueueId(self.last_turn.0 + 1);
             let mut in_turn = self.queues.range(next..).chain(self.queues.range(..next));
@@ -143,8 +168,8 @@ impl StoredBytes {
         Some(sums.collect())
     }
 
-    /// The topic and the name of each subscription whose copies take more than the disk has left. So, like a team,
-    /// a subscription leaves as much free as it uses.
+    /// The topic and the name of each subscription whose copies take more than the disk has left. So a
+    /// subscription, like a team, can use at most half of the space that is available to it.
     pub(super) fn overflowing(&self, usable_bytes: u64) -> impl Iterator<Item = (String, String)> {
         let large =
             self.copies.iter().filter(move |it| self.queues[&it.queue].bytes > usable_bytes);

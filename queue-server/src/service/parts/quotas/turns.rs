@@ -1,8 +1,8 @@
-//! Limits the work that one party has in a shard's log before it is applied. A party is a team, or a
-//! queue or topic without one.
+//! Fair queuing in front of a shard's log. It limits the work that one party has proposed, and that is not
+//! applied yet. A party is a team, or a queue or topic without one.
 //!
-//! Its further commands wait here, in the order of their arrival. So a command of another party has
-//! at most [`MAX_WORK`] of each party before it, or one larger command.
+//! A party's further commands wait here, in the order of their arrival. So any command waits behind at
+//! most [`MAX_WORK`] of each other party, or behind one larger command.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use tercet_replica::limits::{MAX_PROPOSALS_WAITING, MAX_PROPOSALS_WAITING_BYTES}
 use tercet_replica::{PendingReply, ProposeError, RaftGroup};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 
-/// The work of a party, in plain messages. Applying it takes about 10 ms.
+/// The most unapplied work of a party, in plain messages. Applying it takes about 10 ms.
 const MAX_WORK: usize = 4_096;
-/// The least work of a command. A party has at most an eighth of the commands that may wait.
+/// The least work that a command is charged. So a party has at most an eighth of the waiting commands.
 const MIN_WORK: usize = MAX_WORK / (MAX_PROPOSALS_WAITING / 8);
-/// The bytes that count as a message. A party has at most an eighth of the bytes that may wait.
+/// The bytes that are charged as one message. So a party has at most an eighth of the waiting bytes.
 const BYTES_PER_MESSAGE: usize = MAX_PROPOSALS_WAITING_BYTES / 8 / MAX_WORK;
 
 /// The turns of all parties in all shards.
@@ -42,6 +42,7 @@ impl Turns {
         if let Some(turn) = turns.get(party) {
             return Arc::clone(turn);
         }
+
         let turn = Arc::new(Turn {
             first: tokio::sync::Mutex::default(),
             work: Arc::new(Semaphore::new(MAX_WORK)),
@@ -51,7 +52,7 @@ impl Turns {
         turn
     }
 
-    /// Forgets the parties without a command.
+    /// Evicts the parties without a command.
     pub(super) fn prune(&self) {
         for turns in self.by_shard.lock().values_mut() {
             turns.retain(|_, turn| {
@@ -68,7 +69,7 @@ impl Turn {
         Arc::clone(&self.creating).lock_owned().await
     }
 
-    /// Waits until the party has room for a command, and queues it for the log. `work` is that of
+    /// Waits until the party is below its limit, and queues a command for the log. `work` is that of
     /// [`QueueMachine::work_of`].
     pub(super) async fn propose(
         &self,
@@ -79,6 +80,7 @@ impl Turn {
     ) -> Result<PendingReply, ProposeError> {
         let work = work.max(command.size_hint() / BYTES_PER_MESSAGE);
         let work = u32::try_from(work.clamp(MIN_WORK, MAX_WORK)).unwrap_or(u32::MAX);
+
         let in_turn = async {
             let _first = self.first.lock().await;
             tokio::select! {
@@ -86,11 +88,12 @@ impl Turn {
                 permit = Arc::clone(&self.work).acquire_many_owned(work) => {
                     shard.start_proposal(request, command, permit.ok())
                 }
-                // The earlier commands may then wait until the network is repaired.
+                // Otherwise this would wait behind the earlier commands until the network is repaired.
                 () = shard.wait_until_cut_off() => Err(ProposeError::NotLeader { leader: None }),
             }
         };
-        // A task that tokio makes yield would lose its place, and a producer's sends their order.
+
+        // If tokio made this task yield, it would lose its place, and a producer's sends would be reordered.
         tokio::task::unconstrained(in_turn).await
     }
 }
