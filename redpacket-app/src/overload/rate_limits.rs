@@ -82,6 +82,10 @@ struct WrongGuesses {
     previous: Instant,
 }
 
+/// A key must wait for [`LOCKOUT`] before its next guess.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct LockedOut;
+
 /// Counts wrong passphrases of packets by key. Wrong payment passwords are counted by the ledger.
 #[derive(Debug)]
 pub(crate) struct GuessLimiter<K: Eq + Hash>(Mutex<LruCache<K, WrongGuesses>>);
@@ -93,21 +97,23 @@ impl<K: Eq + Hash> Default for GuessLimiter<K> {
 }
 
 impl<K: Eq + Hash> GuessLimiter<K> {
-    /// Whether `key` must wait because of too many recent wrong guesses.
-    pub(crate) fn is_locked(&self, key: &K, now: Instant) -> bool {
-        let guesses = self.0.lock().peek(key).copied();
-        guesses.is_some_and(|guesses| guesses.count >= MAX_GUESSES && !guesses.is_expired(now))
-    }
-
     /// Counts a guess as wrong. Callers count it before they compare the passphrase, and undo that
-    /// with [`Self::uncount`].
-    pub(crate) fn count(&self, key: K, now: Instant) {
+    /// with [`Self::uncount`]. The check and the count share one lock, so concurrent requests get no
+    /// additional guesses.
+    ///
+    /// Errors: `LockedOut` if `key` has had too many wrong guesses recently. Nothing is counted then.
+    pub(crate) fn count(&self, key: K, now: Instant) -> Result<(), LockedOut> {
         let mut by_key = self.0.lock();
         let guesses =
             by_key.get_or_insert_mut(key, || WrongGuesses { count: 0, last: now, previous: now });
 
         let count = if guesses.is_expired(now) { 0 } else { guesses.count };
+        if count >= MAX_GUESSES {
+            return Err(LockedOut);
+        }
+
         *guesses = WrongGuesses { count: count + 1, last: now, previous: guesses.last };
+        Ok(())
     }
 
     /// Undoes the last [`Self::count`] when the guess was not wrong. A success must not reset the
@@ -159,7 +165,7 @@ mod tests {
             (KeyedRateLimiter::per_minute(1), GuessLimiter::default(), Instant::now());
         for key in 0..2 * MAX_CACHE_KEYS.get() {
             assert_eq!(limiter.check(&key), Ok(()));
-            guesses.count(key, now);
+            assert_eq!(guesses.count(key, now), Ok(()));
         }
         let states = limiter.0.expect("it has a quota").into_state_store();
         assert_eq!(states.0.lock().len(), MAX_CACHE_KEYS.get());
@@ -168,20 +174,18 @@ mod tests {
 
     #[test]
     fn wrong_guesses_lock_for_a_while() {
-        let (guesses, start) = (GuessLimiter::default(), Instant::now());
-        for _ in 1..MAX_GUESSES {
-            guesses.count(1, start);
+        let guesses = GuessLimiter::default();
+        let start = Instant::now();
+
+        for now in [start, start + LOCKOUT] {
+            for _ in 0..MAX_GUESSES {
+                assert_eq!(guesses.count(1, now), Ok(()));
+            }
+            assert_eq!(guesses.count(1, now + LOCKOUT / 2), Err(LockedOut));
         }
-        assert!(!guesses.is_locked(&1, start));
-        guesses.count(1, start);
-        assert!(guesses.is_locked(&1, start) && !guesses.is_locked(&2, start));
-        assert!(!guesses.is_locked(&1, start + LOCKOUT));
-        guesses.count(1, start + LOCKOUT);
-        assert!(!guesses.is_locked(&1, start + LOCKOUT), "the count starts again");
-        for _ in 0..MAX_GUESSES {
-            guesses.count(3, start);
-        }
-        guesses.uncount(&3);
-        assert!(!guesses.is_locked(&3, start));
+        assert_eq!(guesses.count(2, start), Ok(()), "each key has its own count");
+
+        guesses.uncount(&1);
+        assert_eq!(guesses.count(1, start + LOCKOUT), Ok(()), "a right guess does not count");
     }
 }

@@ -14,6 +14,7 @@ use super::json::{self, JsonReply, id_to_hex, list, object};
 use crate::api::fields::page_size;
 use crate::failure::{Failure, RequestError};
 use crate::overload::RequestClass;
+use crate::overload::rate_limits::LockedOut;
 use crate::packet::lists::{self, PageRequest};
 use crate::packet::visits::{Grabbed, Tap};
 use crate::pay::packet_order;
@@ -67,12 +68,9 @@ pub(super) async fn open(call: HttpCall) -> JsonReply {
     let is_guess = passphrase.is_some();
     let guesses = &call.app.access.guesses;
     if is_guess {
-        if guesses.is_locked(&user, Instant::now()) {
-            return Err(RequestError::LockedOut.into());
-        }
         // Count the guess before the passphrase is compared, so that concurrent or cancelled
         // requests allow no additional guesses.
-        guesses.count(user, Instant::now());
+        guesses.count(user, Instant::now()).map_err(|LockedOut| RequestError::LockedOut)?;
     }
 
     let opened =
