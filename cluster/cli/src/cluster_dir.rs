@@ -181,9 +181,14 @@ impl ClusterDir {
     /// cluster.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, Error> {
         let path = path.as_ref();
-        let Ok(absolute) = path.canonicalize() else {
-            return Err(Error::NoCluster { dir: path.to_owned() });
+        let absolute = match path.canonicalize() {
+            Ok(absolute) => absolute,
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return Err(Error::NoCluster { dir: path.to_owned() });
+            }
+            Err(error) => return Err(Error::on(path)(error)),
         };
+
         let directory = Self { path: absolute };
         if directory.read()?.is_none() {
             return Err(Error::NoCluster { dir: path.to_owned() });
