@@ -163,8 +163,8 @@ pub const MAX_TENANTS_WITH_LIMITS: usize = 100;
 pub const TENANT_LIMITS_BYTES: usize = 128;
 /// Overrides of the tenants of one queue.
 pub const MAX_TENANT_OVERRIDES: usize = 100;
-/// All overrides of one queue, which has six attributes that can be overridden.
-pub const MAX_OVERRIDES: usize = MAX_TENANT_OVERRIDES + 6;
+/// All overrides of one queue, which has seven attributes that can be overridden.
+pub const MAX_OVERRIDES: usize = MAX_TENANT_OVERRIDES + 7;
 /// A subscription with a dead-letter queue gives its messages up when this many attempts in a row have
 /// not found its queue. The first ones make the directory say whether the queue is in another shard.
 pub const MAX_MISSING_ENDPOINT_ATTEMPTS: u32 = 3;

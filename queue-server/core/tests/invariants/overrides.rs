@@ -1,7 +1,7 @@
 //! An operator's overrides take precedence over the attributes, until they are removed or end.
 
 use tercet_machine::TimestampMs;
-use tercet_queue_core::limits::MAX_TENANT_OVERRIDES;
+use tercet_queue_core::limits::{MAX_RETENTION_S, MAX_TENANT_OVERRIDES};
 use tercet_queue_core::{
     AttributeChanges, Attributes, Backoff, Control, Override, Rate, Refusal, Reply,
 };
@@ -73,4 +73,24 @@ fn invalid_overrides_are_refused() {
     let one_more = vec![pause(MAX_TENANT_OVERRIDES)];
     assert_eq!(set(&mut test, one_more), Reply::Refused(Refusal::OverrideOutOfRange));
     assert_eq!(set(&mut test, vec![of_tenant("", Control::Paused(true), None)]), Reply::Done);
+}
+
+#[test]
+fn one_change_can_set_every_override_that_a_queue_can_have() {
+    let rate = Rate { count: 1, period_s: 1 };
+    let controls = [
+        Control::Paused(true),
+        Control::MaxInFlight(1),
+        Control::MaxRate(rate),
+        Control::TenantMaxInFlight(1),
+        Control::TenantMaxRate(rate),
+        Control::Backoff(Backoff { min_ms: 5_000, max_ms: 5_000 }),
+        Control::Retention(MAX_RETENTION_S),
+    ];
+    let of_queue = controls.map(|control| of_tenant("", control, None));
+    let of_tenants = (0..MAX_TENANT_OVERRIDES)
+        .map(|number| of_tenant(&number.to_string(), Control::Paused(true), None));
+
+    let (mut test, _) = TestShard::with_queue(Attributes::default());
+    assert_eq!(set(&mut test, of_tenants.chain(of_queue).collect()), Reply::Done);
 }
