@@ -36,9 +36,9 @@ pub(super) fn corruption(what: impl std::fmt::Display) -> StoreFailure {
     StoreFailure { kind: StoreFailureKind::Corruption, message: format!("Corruption: {what}") }
 }
 
-/// Whether a file of the database is missing. RocksDB passes the system's error on only as text.
-pub(super) fn is_file_missing(error: &rocksdb::Error) -> bool {
-    error.as_ref().contains("No such file")
+/// Whether an error means that a file is missing. RocksDB passes the system's error on only as text.
+pub(super) fn is_file_missing(text: &str) -> bool {
+    text.contains("No such file")
 }
 
 /// Whether a file is damaged.

@@ -271,7 +271,10 @@ impl RocksRows {
         let path = self.new_path("checkpoint");
         let copied = Checkpoint::new(db).and_then(|checkpoint| checkpoint.create_checkpoint(&path));
         if let Err(error) = copied {
-            return Err(if is_file_missing(&error) { corruption(error) } else { failed(error) });
+            if is_file_missing(error.as_ref()) {
+                return Err(corruption(error));
+            }
+            return Err(failed(error));
         }
 
         let data = SnapshotData::of_dir(path.clone()).map_err(failed)?;
