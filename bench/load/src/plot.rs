@@ -10,6 +10,8 @@ pub const RIGHT: f64 = WIDTH - 24.0;
 pub const TITLE_HEIGHT: f64 = 28.0;
 const HEADER_HEIGHT: f64 = 28.0;
 const CHART_HEIGHT: f64 = 220.0;
+/// A time series has several charts, which should fit on one screen.
+const SERIES_HEIGHT: f64 = 88.0;
 const FOOTER_HEIGHT: f64 = 44.0;
 /// From the palette of Okabe and Ito, which readers with colour blindness can tell apart.
 const COLOURS: [&str; 6] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9"];
@@ -43,9 +45,32 @@ pub struct XAxis {
 /// order. That axis is logarithmic if the last is more than 20 times the first.
 #[must_use]
 pub fn svg(title: &str, axis_name: &str, points: &[f64], charts: &[Chart]) -> String {
-    let top = |index: usize| HEADER_HEIGHT + index as f64 * (TITLE_HEIGHT + CHART_HEIGHT);
-    let (bottom, max) = (top(charts.len()), points.iter().copied().fold(1.0, f64::max));
+    let max = largest(points);
     let log_from = points.first().copied().filter(|min| *min > 0.0 && max > 20.0 * min);
+    image(title, axis_name, points, charts, Layout { chart_height: CHART_HEIGHT, log_from })
+}
+
+/// An image of a long run. `times` are those of its samples, in ascending order. The time axis is
+/// linear, and begins at 0.
+#[must_use]
+pub fn time_series(title: &str, unit: &str, times: &[f64], charts: &[Chart]) -> String {
+    image(title, unit, times, charts, Layout { chart_height: SERIES_HEIGHT, log_from: None })
+}
+
+#[derive(Clone, Copy)]
+struct Layout {
+    /// Units: pixels.
+    chart_height: f64,
+    /// The first value of a logarithmic horizontal axis. `None` is a linear one.
+    log_from: Option<f64>,
+}
+
+fn image(title: &str, axis_name: &str, points: &[f64], charts: &[Chart], layout: Layout) -> String {
+    let Layout { chart_height, log_from } = layout;
+    let top = |index: usize| HEADER_HEIGHT + index as f64 * (TITLE_HEIGHT + chart_height);
+    let bottom = top(charts.len());
+
+    let max = largest(points);
     let share = |value: f64| log_from.map_or(value / max, |min| (value / min).log(max / min));
     let x = |value: f64| LEFT + (RIGHT - LEFT) * share(value);
     let axis = XAxis {
@@ -53,18 +78,27 @@ pub fn svg(title: &str, axis_name: &str, points: &[f64], charts: &[Chart]) -> St
         bands: Vec::new(),
         has_dots: points.len() <= MAX_DOTS,
     };
+
     let mut parts = begin(bottom + FOOTER_HEIGHT, title);
     for (index, chart) in charts.iter().enumerate() {
-        chart.draw(&axis, top(index) + TITLE_HEIGHT, CHART_HEIGHT, &mut parts);
+        chart.draw(&axis, top(index) + TITLE_HEIGHT, chart_height, &mut parts);
     }
-    let (step, centred) = (round_up(max / 12.0).max(1.0), r#"text-anchor="middle""#);
+
+    let centred = r#"text-anchor="middle""#;
+    let step = round_up(max / 12.0).max(1.0);
     let even = (0..).map(|tick| f64::from(tick) * step).take_while(|value| *value <= max);
     for value in if log_from.is_some() { points.to_vec() } else { even.collect() } {
         parts.push(text(x(value), bottom + 18.0, centred, &value.to_string()));
     }
     parts.push(text(LEFT.midpoint(RIGHT), bottom + 36.0, centred, axis_name));
+
     parts.push("</svg>\n".to_owned());
     parts.join("\n")
+}
+
+/// The end of the horizontal axis. It is at least 1.
+fn largest(points: &[f64]) -> f64 {
+    points.iter().copied().fold(1.0, f64::max)
 }
 
 /// The first parts of an image.

@@ -217,7 +217,7 @@ impl History {
             ),
             chart("disk of the largest node, MiB", samples.map(|it| it.disk_mib as f64)),
         ];
-        plot::svg(&self.title(), "minutes", &minutes, &charts)
+        plot::time_series(&self.title(), "minutes", &minutes, &charts)
     }
 }
 
@@ -272,5 +272,16 @@ mod tests {
             let missed = history.goals().into_iter().filter(|goal| !goal.is_met);
             assert_eq!(missed.map(|goal| goal.name).collect::<String>(), expected);
         }
+    }
+
+    #[test]
+    fn the_time_axis_of_a_long_run_has_even_steps() {
+        let sample = Sample { secs: 10.0, ..Sample::default() };
+        let hour = Round { samples: vec![sample; 360], ..round(sample, 0) };
+        let image = History { rounds: vec![hour], ..History::default() }.svg();
+
+        let middle = plot::LEFT.midpoint(plot::RIGHT);
+        let label = image.lines().find(|line| line.ends_with(">30</text>")).expect("minute 30");
+        assert!(label.contains(&format!(r#"x="{middle:.1}""#)), "{label}");
     }
 }
