@@ -445,8 +445,9 @@ pub enum SettleAction {
         #[bilrost(2)]
         failed: bool,
     },
-    /// Returns a message that never reached a consumer. The delivery does not count as an attempt, nor towards a rate.
-    /// After the lease has ended, it still takes the attempt back, unless the message is leased again.
+    /// Returns a message that never reached a consumer. The delivery does not count as an attempt,
+    /// nor towards a rate. If the settlement names its message, that also holds after the lease has
+    /// ended. A message that is leased again by then stays with its new consumer.
     #[bilrost(tag(6), message)]
     Return,
     /// Gives a push up without a retry: the message becomes a dead letter, or is dropped.

@@ -77,6 +77,16 @@ impl Queue {
         }
     }
 
+    /// As [`Self::refund_deliveries`], for the message at `seq`, whose lease has ended. The time of
+    /// its delivery has gone with the lease. But the leader returns a message right after its
+    /// receive, so the latest delivery is taken back instead.
+    pub(super) fn refund_expired_delivery(&mut self, seq: u64) {
+        for subject in self.subjects_of(lane_of(seq)) {
+            self.throttle.refund_latest_delivery(subject);
+            self.update_throttled(subject);
+        }
+    }
+
     /// Counts messages as in flight, or as no longer in flight.
     pub(super) fn count_in_flight(&mut self, run: LeaseRun, is_in_flight: bool) {
         for subject in self.subjects_of(lane_of(run.first.seq)) {

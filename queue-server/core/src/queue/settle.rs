@@ -361,6 +361,9 @@ impl Queue {
 
         let lease = lease.filter(|lease| lease.seq == seq);
         if lease.is_none() && !self.is_unleased(seq) {
+            if action == SettleAction::Return {
+                return self.return_received_again(seq);
+            }
             return Err(Refusal::ReceivedAgain);
         }
 
@@ -384,6 +387,7 @@ impl Queue {
     fn return_expired(&mut self, context: &Context, seq: u64, rows: &mut Rows) {
         let id = self.index.id(seq);
         self.record_event(NewEvent::new(context.now, id, EventKind::Nacked, 0), rows);
+        self.refund_expired_delivery(seq);
 
         let attempts = self.attempts.get(seq).undo_expired_receive();
         if self.is_visible(seq) {
@@ -392,5 +396,17 @@ impl Queue {
             self.take_unleased(seq, rows);
             self.make_visible(seq, attempts, None, context.now, rows);
         }
+    }
+
+    /// As [`Self::return_expired`], for a message that another receive has leased since. It stays
+    /// with that consumer.
+    fn return_received_again(&mut self, seq: u64) -> Result<(), Refusal> {
+        let (receipt, lease) = self.leases.at_position(seq).ok_or(Refusal::ReceivedAgain)?;
+        self.refund_expired_delivery(seq);
+
+        let lease = Lease { attempts: lease.attempts.undo_expired_receive(), ..lease };
+        self.put_leases(LeaseRun::single(receipt, lease));
+        self.attempts.set_redelivered(seq, self.index.id(seq), lease.attempts.received > 1);
+        Ok(())
     }
 }

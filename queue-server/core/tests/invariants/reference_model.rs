@@ -623,6 +623,12 @@ impl Model {
         match state {
             State::Leased { receipt: own, .. } if own == receipt => {}
             State::Visible | State::Parked { .. } | State::DeadLetter if attempts.received > 0 => {}
+            State::Leased { .. } if attempts.received > 1 && action == SettleAction::Return => {
+                let attempts = &mut queue.messages[found].attempts;
+                attempts.received -= 1;
+                attempts.failed = attempts.failed.saturating_sub(1);
+                return Ok(());
+            }
             State::Leased { .. } if attempts.received > 1 => {
                 return Err(Refusal::ReceivedAgain);
             }

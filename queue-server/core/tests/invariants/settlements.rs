@@ -4,7 +4,7 @@
 use tercet_queue_core::SettleAction::{Ack, AckLate, SetLease};
 use tercet_queue_core::limits::{MAX_LEASE_MS, MIN_LAST_LEASE_MS};
 use tercet_queue_core::{
-    Attributes, Command, DeadLetterCount, LeasedMessage, MessageId, MigrationPhase, QueueId,
+    Attributes, Command, DeadLetterCount, LeasedMessage, MessageId, MigrationPhase, QueueId, Rate,
     Refusal, Reply, SettleAction, Settlement,
 };
 
@@ -38,6 +38,23 @@ fn with_leased_message(
 fn expire_lease(test: &mut TestShard) {
     test.advance_ms(1_000);
     test.tick();
+}
+
+#[test]
+fn a_late_return_takes_back_the_attempt_and_the_rate_of_a_message_that_is_leased_again() {
+    let max_rate = Rate { count: 2, period_s: 3_600 };
+    let attributes = Attributes { max_rate, ..Attributes::default() };
+    let (mut test, queue, undelivered) = with_leased_message(attributes, 0);
+    let second = test.receive(queue, 1, 1_000)[0];
+
+    assert_eq!(settle(&mut test, queue, undelivered, SettleAction::Return), None);
+    assert_eq!(test.receive(queue, 1, 1_000), [], "the message stays with its consumer");
+    let repeated = settle(&mut test, queue, undelivered, SettleAction::Return);
+    assert_eq!(repeated, Some(Refusal::MessageMissing), "the present attempt counts");
+
+    assert_eq!(settle(&mut test, queue, second, SetLease(0)), None);
+    let third = test.receive(queue, 1, 1_000)[0];
+    assert_eq!((third.attempts.received, third.attempts.failed), (2, 0));
 }
 
 #[test]

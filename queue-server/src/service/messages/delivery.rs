@@ -4,7 +4,8 @@ use tercet_machine::{RequestId, StoreFailure};
 use tercet_proto::limits::MAX_REPLY_BYTES;
 use tercet_proto::queue::v1::Message;
 use tercet_queue_core::{
-    Command, DeliveryNumber, LeasedMessage, QueueId, QueueMachine, SettleAction, Settlement,
+    Command, DeliveryNumber, LeasedMessage, MessageId, QueueId, QueueMachine, SettleAction,
+    Settlement,
 };
 use tercet_replica::{RaftGroup, ReadError, View};
 use tokio::runtime::Handle;
@@ -67,14 +68,8 @@ pub(super) async fn read_messages(
 
     let excess = deliveries.get(read_count..).unwrap_or_default();
     if !excess.is_empty() {
-        if let Err(error) = Box::pin(return_excess(shard, queue, excess)).await {
-            tracing::debug!(
-                shard = shard.id().0,
-                queue_id = queue.0,
-                error = %error.for_log(),
-                "cannot return excess messages; they are received again when their leases end"
-            );
-        }
+        let excess = excess.iter().map(|delivery| (delivery.receipt, delivery.id)).collect();
+        Box::pin(return_excess(shard, queue, excess)).await;
         if messages.is_empty() {
             return Err(ServiceError::unknown(NO_DATA_KEY));
         }
@@ -82,20 +77,29 @@ pub(super) async fn read_messages(
     Ok(messages)
 }
 
-/// Returns messages to the queue. Each settlement names its message, because a short lease may have ended
-/// by now, and then the receipt alone would not find it.
-async fn return_excess(
+/// Returns the messages that a reply leaves out to their queue. Each settlement names its message,
+/// because a short lease may have ended by now, and then the receipt alone would not find it.
+pub(super) async fn return_excess(
     shard: &RaftGroup<QueueMachine>,
     queue: QueueId,
-    excess: &[LeasedMessage],
-) -> ServiceResult<()> {
-    let settlements = excess.iter().map(|delivery| Settlement {
-        receipt: delivery.receipt,
-        message: Some(delivery.id),
+    excess: Vec<(DeliveryNumber, MessageId)>,
+) {
+    let settlements = excess.into_iter().map(|(receipt, id)| Settlement {
+        receipt,
+        message: Some(id),
         action: SettleAction::Return,
     });
     let command = Command::Settle { queue, settlements: settlements.collect() };
-    check_refusal(shard.propose(RequestId::NONE, &command).await?).map(drop)
+
+    let reply = shard.propose(RequestId::NONE, &command).await.map_err(ServiceError::from);
+    if let Err(error) = reply.and_then(check_refusal) {
+        tracing::debug!(
+            shard = shard.id().0,
+            queue_id = queue.0,
+            error = %error.for_log(),
+            "cannot return excess messages; they are received again when their leases end"
+        );
+    }
 }
 
 /// The result of a read that follows an applied command. Any failure becomes `Unknown`, because the

@@ -23,7 +23,8 @@ use tercet_proto::queue::v1::{self as wire, Message, ReceiveReply, ReceiveReques
 use tercet_proto::sqs::{DEFAULT_REGION, MAX_RECEIVED_MESSAGES};
 use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::{
-    Attributes, Command, LeasedMessage, QueueId, QueueMachine, Refusal, Reply,
+    Attributes, Command, DeliveryNumber, LeasedMessage, MessageId, QueueId, QueueMachine, Refusal,
+    Reply,
 };
 use tercet_replica::limits::MAX_WRITE_PAUSE;
 use tercet_replica::{Commit, ProposeError, RaftGroup};
@@ -34,7 +35,7 @@ use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten
 use crate::service::leader::batching::{Results, at_leader_batched};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::delivery::{
-    ReplyBudget, Undelivered, messages_per_reply, read_messages,
+    ReplyBudget, Undelivered, messages_per_reply, read_messages, return_excess,
 };
 use crate::service::messages::notifications::{NotificationReader, wrap_in_notifications};
 use crate::service::messages::spans::record_receives;
@@ -82,10 +83,15 @@ pub(in crate::service) async fn receive_notifications_in(
     }
 
     let queue = call.queue.clone();
+    let (queue_id, request) = leader.resolve_ids(&queue, call.request).await?;
+    let is_repeatable = request != RequestId::NONE || !call.idempotency_key.is_empty();
     let mut reply = receive_in(leader, call).await?;
 
-    // If the wrapping fails or is cancelled, the guard returns the messages to the queue.
-    let undelivered = Undelivered::new(leader.service, queue.clone(), reply.messages.clone());
+    // If the wrapping fails or is cancelled, the messages return to the queue, unless a retry can
+    // get them.
+    let return_to = if is_repeatable { None } else { Some(queue.clone()) };
+    let undelivered =
+        Undelivered::returning_to(leader.service.clone(), return_to, reply.messages.clone());
     let reader = NotificationReader { queue: &queue, region: DEFAULT_REGION, server_url: None };
     wrap_in_notifications(leader.service, reader, &mut reply.messages).await?;
     undelivered.deliver();
@@ -93,8 +99,9 @@ pub(in crate::service) async fn receive_notifications_in(
     let mut budget = ReplyBudget::default();
     let fitting = reply.messages.iter().take_while(|it| budget.try_reserve(*it)).count().max(1);
     if fitting < reply.messages.len() {
-        let excess = reply.messages.split_off(fitting);
-        drop(Undelivered::new(leader.service, queue, excess));
+        let excess = reply.messages.drain(fitting..);
+        let excess = excess.map(|it| (DeliveryNumber(it.delivery_number), MessageId(it.id)));
+        return_excess(leader.shard, queue_id, excess.collect()).await;
     }
     Ok(reply)
 }
@@ -770,7 +777,11 @@ mod tests {
         let caller = Caller::keyless("test", Origin::LOCAL);
         let max_rate = Some(wire::Rate { count: 134, period_s: 3_600 });
 
-        for (queue, lease_ms, max_rate) in [("attempts", 0, None), ("rate", 60_000, max_rate)] {
+        for (queue, lease_ms, max_rate) in [
+            ("attempts", 0, None),
+            ("rate", 60_000, max_rate),
+            ("both", 0, Some(wire::Rate { count: 137, period_s: 3_600 })),
+        ] {
             let attributes = Some(wire::QueueAttributes {
                 max_message_bytes: Some(1 << 20),
                 max_rate,

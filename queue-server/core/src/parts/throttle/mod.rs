@@ -227,6 +227,13 @@ impl Throttle {
         }
     }
 
+    /// Takes back the delivery that was counted last.
+    pub(crate) fn refund_latest_delivery(&mut self, subject: NameHash) {
+        if self.limits_of(subject).rate.count > 0 {
+            self.change_window(subject, RateWindow::remove_latest_delivery);
+        }
+    }
+
     /// Removes the slots of a subject that have ended by `now`.
     pub(crate) fn end_slots(&mut self, subject: NameHash, now: TimestampMs) {
         if self.windows() > 0 {

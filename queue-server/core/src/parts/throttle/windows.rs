@@ -96,6 +96,12 @@ impl RateWindow {
         self.slots.retain(|slot| slot.count > 0);
     }
 
+    pub(super) fn remove_latest_delivery(&mut self) {
+        if let Some(&Slot { last, .. }) = self.slots.last() {
+            self.remove_deliveries(1, last);
+        }
+    }
+
     /// Removes the slots that have ended by `now`.
     pub(super) fn end_slots(&mut self, now: TimestampMs) {
         self.slots.retain(|slot| now < slot.last.plus(self.rate.period_ms()));
