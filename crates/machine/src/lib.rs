@@ -34,6 +34,7 @@ mod ids;
 mod interceptor;
 mod key;
 mod layout;
+mod limited_input;
 pub mod limits;
 mod memory;
 mod outbox;

@@ -10,6 +10,9 @@ pub const MAX_COMMANDS_PER_ENTRY: usize = 4096;
 /// The largest command, message bodies included. That is enough for 16 messages of 1 MiB and their
 /// headers.
 pub const MAX_COMMAND_BYTES: usize = 17 * 1024 * 1024;
+/// The most tags, lengths and numbers in one command, reply, record or row. An empty element of a
+/// list takes one byte, but up to some hundred in memory, so a limit of bytes is not enough.
+pub const MAX_DECODED_VALUES: usize = 1024 * 1024;
 /// Commands are added to an entry only while it stays within this size. A single command that is
 /// larger gets an entry of its own.
 pub const ENTRY_SOFT_LIMIT_BYTES: usize = 1024 * 1024;

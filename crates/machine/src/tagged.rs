@@ -16,6 +16,7 @@ use bilrost::{DecodeErrorKind, OwnedMessage};
 use bytes::Bytes;
 
 use crate::layout::{DecodeError, Layout, Reader, Writer};
+use crate::limited_input::LimitedInput;
 
 /// A message that is stored or sent by itself. Its [`Layout`] consumes the rest of the input.
 pub trait Tagged: OwnedMessage + Sized {
@@ -65,7 +66,13 @@ pub fn decode_exactly<T: OwnedMessage>(bytes: Bytes) -> Result<T, DecodeError> {
 
 /// Decodes a message, and skips the fields that this build does not know.
 fn decode_known<T: OwnedMessage>(bytes: Bytes) -> Result<T, DecodeError> {
-    T::decode(bytes).map_err(|error| match error.kind() {
+    let mut input = LimitedInput::new(bytes);
+    let decoded = T::decode(&mut input);
+    if input.is_exceeded() {
+        return Err(DecodeError::Invalid("number of values"));
+    }
+
+    decoded.map_err(|error| match error.kind() {
         DecodeErrorKind::Truncated => DecodeError::Short,
         DecodeErrorKind::UnknownField | DecodeErrorKind::OutOfDomainValue => {
             DecodeError::UnknownField

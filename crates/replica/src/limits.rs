@@ -211,6 +211,8 @@ pub const MAX_EXPORT_PARTS_WAITING: usize = 4;
 
 /// Bytes of outbox records in one delivery.
 pub const MAX_OUTBOX_DELIVERY_BYTES: usize = 1024 * 1024;
+/// Bytes of the command of a delivery, which may have one more record, and their lengths.
+pub const MAX_DELIVER_COMMAND_BYTES: usize = 4 * 1024 * 1024;
 /// Outbox streams from one shard to another that are delivered concurrently.
 pub const OUTBOX_STREAMS_AT_ONCE: usize = 8;
 
@@ -289,5 +291,6 @@ const _: () = assert!(KEPT_SEGMENTS * SEGMENT_BYTES / SCRUB_BYTES_PER_S < SCRUB_
 const _: () = assert!(SNAPSHOT_CHUNK_BYTES + MAX_BODY_BYTES < MAX_MESSAGE_BYTES);
 const _: () = assert!(
     MAX_OUTBOX_DELIVERY_BYTES + tercet_machine::limits::MAX_OUTBOX_RECORD_BYTES
-        < tercet_machine::limits::MAX_COMMAND_BYTES
+        < MAX_DELIVER_COMMAND_BYTES
 );
+const _: () = assert!(MAX_DELIVER_COMMAND_BYTES < tercet_machine::limits::MAX_COMMAND_BYTES);

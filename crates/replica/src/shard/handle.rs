@@ -8,10 +8,12 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{Raft, ReadPolicy};
 use parking_lot::{Mutex, RwLockReadGuard};
+use tercet_machine::limits::{MAX_COMMAND_BYTES, MAX_DECODED_VALUES};
 use tercet_machine::{
     Answer, Command, Destination, FeatureLevel, Host, Layout, Machine, OutboxStatus, OutboxStream,
     PendingRecord, RequestId, RowSource, ShardId, StoreFailure, SystemCommand, TimestampMs,
@@ -30,7 +32,9 @@ use super::proposer::{Proposal, ProposalResult, bytes_of};
 use super::status::SnapshotError;
 use super::write_pause::InFlightSlots;
 use crate::clock::MachineClock;
-use crate::limits::{BACKGROUND_LINGER, DEFERRED_LINGER, MAX_OUTBOX_DELIVERY_BYTES};
+use crate::limits::{
+    BACKGROUND_LINGER, DEFERRED_LINGER, MAX_DELIVER_COMMAND_BYTES, MAX_OUTBOX_DELIVERY_BYTES,
+};
 use crate::log::ShardLog;
 use crate::net::Transport;
 use crate::raft_types::{Config, LogId};
@@ -306,11 +310,7 @@ impl<M: Machine> RaftGroup<M> {
         command: Command,
         caller_permit: Option<OwnedSemaphorePermit>,
     ) -> Result<PendingReply, ProposeError> {
-        if let Command::Machine(bytes) = &command
-            && bytes.len() > tercet_machine::limits::MAX_COMMAND_BYTES
-        {
-            return Err(not_applied("the command is larger than a log entry may be"));
-        }
+        check_size::<M>(&command)?;
         self.check_accepts(&command)?;
         if self.0.leadership.is_cut_off() || self.is_non_member() {
             return Err(ProposeError::NotLeader { leader: None });
@@ -602,6 +602,33 @@ fn is_allowed_while_read_only<M: Machine>(command: &Command) -> bool {
                 | SystemCommand::Activate {}
         ),
         Command::Machine(bytes) => M::Command::from_bytes(bytes).is_ok_and(|it| M::is_repair(&it)),
+    }
+}
+
+/// Refuses a command that is too large to be stored, or to be decoded.
+fn check_size<M: Machine>(command: &Command) -> Result<(), ProposeError> {
+    let max_bytes = match command {
+        Command::Machine(_) => MAX_COMMAND_BYTES,
+        Command::System(_) => MAX_DELIVER_COMMAND_BYTES,
+    };
+    if bytes_of(command) > max_bytes {
+        return Err(not_applied("the command is larger than a log entry may be"));
+    }
+
+    // Each value takes at least a byte, so a smaller command cannot have too many.
+    if let Command::Machine(bytes) = command
+        && bytes.len() > MAX_DECODED_VALUES
+    {
+        check_decodes::<M>(bytes)?;
+    }
+    Ok(())
+}
+
+/// Refuses a command that does not decode. In the log, it would halt the shard.
+pub(super) fn check_decodes<M: Machine>(command: &Bytes) -> Result<(), ProposeError> {
+    match M::Command::from_bytes(command) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(not_applied(&format!("the command does not decode: {error}"))),
     }
 }
 

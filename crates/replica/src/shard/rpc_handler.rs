@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::errors::{ProposeError, ShardError};
-use super::handle::RaftGroup;
+use super::handle::{RaftGroup, check_decodes};
 use super::leadership::Leadership;
 use super::{discard, leader_balance};
 use crate::codec;
@@ -105,6 +105,9 @@ impl<M: Machine> RpcHandler<M> {
                 let command = if is_system {
                     Command::System(SystemCommand::from_bytes(&command)?)
                 } else {
+                    if let Err(error) = check_decodes::<M>(&command) {
+                        return Ok(propose_response(&self.shard, Err(error)).to_bytes());
+                    }
                     Command::Machine(command)
                 };
                 let answer = self.shard.submit_with_urgency(urgency, request, command).await;

@@ -29,6 +29,9 @@ use crate::raft_types::{Config, Entry, LogId, Snapshot, SnapshotMeta, StoredMemb
 
 /// The most entries that are applied as one batch.
 const MAX_BATCH_ENTRIES: usize = 256;
+/// A batch takes no further entry once it has this size. All its commands are decoded at once, and
+/// can then take a hundred times as much memory.
+const FULL_BATCH_BYTES: usize = 1024 * 1024;
 
 /// The newest snapshot of a shard.
 type CurrentSnapshot = Arc<Mutex<Option<Snapshot<SnapshotData>>>>;
@@ -126,6 +129,7 @@ impl RaftStateMachine<Config> for ApplyLoop {
         while let Some(first) = committed.next().await {
             let mut entries = Vec::new();
             let mut responders = Vec::new();
+            let mut bytes = 0;
             let applied = self.state.position.lock().applied;
             // `ready_chunks` would allocate room for a full batch each time.
             let ready = std::iter::from_fn(|| committed.next().now_or_never().flatten());
@@ -135,8 +139,12 @@ impl RaftStateMachine<Config> for ApplyLoop {
                 // After a halted replica was rebuilt from a snapshot, its rows can already include
                 // entries that Raft passes only now.
                 if Some(entry.log_id) > applied {
+                    bytes += payload_bytes(&entry);
                     entries.push(entry);
                     responders.push(responder);
+                }
+                if bytes >= FULL_BATCH_BYTES {
+                    break;
                 }
             }
 
@@ -151,7 +159,6 @@ impl RaftStateMachine<Config> for ApplyLoop {
                 self.log.wait_for_sync_backlog(last.log_id.index).await?;
             }
 
-            let bytes: usize = entries.iter().map(payload_bytes).sum();
             // This task has just woken Raft's core, which runs next on this thread. A large batch
             // would block it, so that nothing is appended, sent or committed meanwhile.
             let answers = if bytes <= MAX_APPLY_INLINE_BYTES {

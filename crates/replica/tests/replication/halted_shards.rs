@@ -37,6 +37,21 @@ async fn halted_at(cluster: &LoopbackCluster) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forwarded_or_large_command_that_does_not_decode_is_not_proposed() {
+    let cluster = start().await;
+    let leader = cluster.leader(SHARD).await;
+    let follower = leader % 3 + 1;
+
+    for (node, bytes) in [(follower, 1), (leader, 2 << 20)] {
+        let command = Command::Unreadable { bytes };
+        let shard = cluster.shard(node, SHARD);
+        let proposed = shard.propose_via_leader(RequestId::NONE, &command, DEADLINE).await;
+        assert!(matches!(proposed, Err(ProposeError::NotApplied(_))), "{proposed:?}");
+    }
+    cluster.propose(SHARD, &write(1, 2)).await.expect("the shard serves");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn panic_in_apply_halts_only_its_shard() {
     let mut cluster = start().await;
     let before = cluster.nodes[&1].replica.state_hash(SHARD).expect("the rows are hashed");

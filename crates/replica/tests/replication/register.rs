@@ -35,6 +35,8 @@ pub(crate) enum Command {
     Panics { nodes: u32 },
     /// Panics when [`APPLIES_LEFT`] is used up.
     PanicsAfterLimit,
+    /// Is encoded as this many bytes, which do not decode.
+    Unreadable { bytes: usize },
 }
 
 /// A [`Command::Post`] with this number sends bytes that are no record.
@@ -168,6 +170,7 @@ impl Machine for Register {
                 };
                 assert!(!(1..8).any(|node| is_selected(&node)), "a planted assertion");
             }
+            Command::Unreadable { .. } => unreachable!("it does not decode"),
             Command::PanicsAfterLimit => {
                 APPLIES_LEFT.set(APPLIES_LEFT.get().checked_sub(1).expect("a planted assertion"));
             }
@@ -216,6 +219,7 @@ impl Layout for Command {
                 out.u64(*number);
             }
             Self::PanicsAfterLimit => out.u8(4),
+            Self::Unreadable { bytes } => (0..*bytes).for_each(|_| out.u8(0)),
             Self::Newer => out.u8(9),
             Self::Ungated | Self::DecodedUngated => out.u8(10),
             Self::Panics { nodes } => {

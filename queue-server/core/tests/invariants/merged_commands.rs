@@ -1,5 +1,6 @@
 //! Merged commands: each has the effect and the reply that it would have alone.
 
+use tercet_machine::{DecodeError, Layout as _};
 use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::SettleAction::Ack;
 use tercet_queue_core::limits::MAX_BATCH;
@@ -75,6 +76,21 @@ fn only_small_commands_for_the_messages_of_one_queue_are_merged() {
     let empty = Command::Merged { commands: Vec::new() };
     assert_eq!(test.run(&empty), Reply::Refused(Refusal::CountOutOfRange));
     assert_eq!(test.status(queue).totals.sent, 0);
+}
+
+#[test]
+fn a_list_that_would_fill_the_memory_does_not_decode() {
+    let queue = QueueId(1);
+    let purges = |count| Command::Merged { commands: vec![Command::Purge { queue }; count] };
+    let send = |count| Command::Send { queue, messages: vec![message("x", 0); count] };
+
+    for command in [purges(MAX_BATCH), send(MAX_BATCH)] {
+        assert_eq!(Command::from_bytes(&command.to_bytes()), Ok(command));
+    }
+    for command in [purges(400_000), send(400_000)] {
+        let error = Command::from_bytes(&command.to_bytes()).err();
+        assert_eq!(error, Some(DecodeError::Invalid("number of values")));
+    }
 }
 
 #[test]
