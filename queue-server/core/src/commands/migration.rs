@@ -256,7 +256,7 @@ pub struct MigrationBatch {
     pub messages: Vec<MigratingMessage>,
 }
 
-/// A message of a migration batch, with its body.
+/// A message of a migration batch, with its body. The body is empty if a recovery has lost it.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum MigratingMessage {
     /// A visible or parked message.

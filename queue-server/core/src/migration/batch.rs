@@ -159,7 +159,8 @@ impl BatchBuilder<'_, '_> {
         Ok(())
     }
 
-    /// Adds a message with its body, unless the batch or the tick is full.
+    /// Adds a message with its body, unless the batch or the tick is full. A message whose body is
+    /// lost is added with an empty one, because the migration ends only when the queue is empty.
     fn add(
         &mut self,
         id: MessageId,
@@ -172,7 +173,7 @@ impl BatchBuilder<'_, '_> {
 
         match self.bodies.read(id)? {
             BodyForTick::Found(body) => self.batch.messages.push(message(body)),
-            BodyForTick::Missing => {}
+            BodyForTick::Missing => self.batch.messages.push(message(Bytes::new())),
             BodyForTick::TickFull => self.is_full = true,
         }
         Ok(())

@@ -54,6 +54,9 @@ impl<'a> MigrationSource<'a> {
 
     /// Removes a message and returns it with its state. Returns `None` if the message no longer
     /// exists, was purged or has expired.
+    ///
+    /// A message whose body is lost is removed, and not returned. The target counts it as lost when
+    /// it compares the totals at the end of the migration.
     pub(crate) fn remove_message(
         &mut self,
         now: TimestampMs,
@@ -69,7 +72,8 @@ impl<'a> MigrationSource<'a> {
             MigratingMessage::Half { id, .. } => message::read(&keys::half(queue.id, *id), rows),
         }?;
         let body = message.body().clone();
-        if u32::try_from(body.len()) != Ok(row.body_bytes) {
+        let is_lost = body.is_empty() && row.body_bytes > 0;
+        if !is_lost && u32::try_from(body.len()) != Ok(row.body_bytes) {
             return None;
         }
 
@@ -124,6 +128,9 @@ impl<'a> MigrationSource<'a> {
             }
         };
 
+        if is_lost {
+            return None;
+        }
         Some(RemovedMessage { state, row, body })
     }
 }

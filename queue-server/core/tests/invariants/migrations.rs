@@ -251,6 +251,35 @@ fn half_messages_migrate_and_can_be_decided() {
 }
 
 #[test]
+fn messages_whose_bodies_are_lost_do_not_stall_a_migration() {
+    let transaction = Some(TransactionPolicy { first_check_s: 5, max_checks: 3 });
+    let transactional = Attributes { transaction, ..Attributes::default() };
+    let half = NewMessage { is_half: true, ..message("half", 0) };
+    // The attributes of the queue, the message that loses its body, and whether it is received.
+    for (attributes, damaged, is_leased) in [
+        (Attributes::default(), message("visible", 0), false),
+        (Attributes::default(), message("leased", 0), true),
+        (Attributes::default(), message("delayed", 9_000), false),
+        (transactional, half, false),
+    ] {
+        let (mut local, queue, mut remote) = two_shards(attributes);
+        let ids = local.send_messages(queue, vec![damaged, message("intact", 0)]);
+        if is_leased {
+            local.receive(queue, 1, 60_000);
+        }
+        local.lose_body(ids[0]);
+
+        start_migration(&mut local, REMOTE);
+        run_until_idle(&mut local, &mut remote);
+        assert_eq!((phase(&local), local.leftover_rows()), (Some(MigrationPhase::Done), 0));
+
+        let target = orders_id(&remote);
+        assert_eq!((remote.counts(target), remote.status(target).totals.lost), ((1, 0, 0), 1));
+        assert_eq!(remote.receive_bodies(target, 9, 1_000), ["intact"]);
+    }
+}
+
+#[test]
 fn source_redirects_after_the_cutover() {
     let (mut local, queue, mut remote) = two_shards(Attributes::default());
     local.send_messages(queue, vec![message("a", 0), message("b", 0)]);

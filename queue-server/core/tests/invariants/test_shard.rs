@@ -131,6 +131,14 @@ impl TestShard {
         self.host = self.store.host(self.shard).expect("rows are valid");
     }
 
+    /// Removes the body of a message, as the recovery from a damaged replica does.
+    pub(crate) fn lose_body(&mut self, id: MessageId) {
+        let rows = self.store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
+        let kept = self.store.bodies().filter(|(body, _)| *body != id.body());
+        let bodies = kept.map(|(body, bytes)| (body, bytes.clone())).collect();
+        self.store.replace(rows, bodies);
+    }
+
     /// Changes a number in all rows with keys that begin with `prefix`. `path` has the tags of the
     /// nested fields that lead to it.
     pub(crate) fn change_number(
