@@ -217,14 +217,18 @@ fn add_remote_items(
         let body = match bodies.read_copy(&row)? {
             BodyForTick::Found(body) => Some(body),
             BodyForTick::TickFull => return Ok(false),
-            BodyForTick::Missing => continue,
+            BodyForTick::Missing => {
+                items.push(DueWork::MissingBody { queue: queue.id(), seq });
+                continue;
+            }
         };
         items.push(DueWork::Forward { queue: queue.id(), seq, body, lookup: None });
     }
     Ok(true)
 }
 
-/// The item for as many of `seqs` as fit into one outbox record.
+/// The item for as many of `seqs` as fit into one outbox record. If the body of the first is lost,
+/// the item drops that message, so that its group can go on.
 fn forward_batch_item(
     queue: &Queue,
     seqs: &[u64],
@@ -240,8 +244,13 @@ fn forward_batch_item(
             break;
         }
 
-        let BodyForTick::Found(body) = bodies.read_copy(&row)? else { break };
-        copies.push((*seq, body));
+        match bodies.read_copy(&row)? {
+            BodyForTick::Found(body) => copies.push((*seq, body)),
+            BodyForTick::Missing if copies.is_empty() => {
+                return Ok(Some(DueWork::MissingBody { queue: queue.id(), seq: *seq }));
+            }
+            BodyForTick::Missing | BodyForTick::TickFull => break,
+        }
     }
 
     if copies.is_empty() {

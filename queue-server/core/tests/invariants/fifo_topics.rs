@@ -101,6 +101,30 @@ fn topic_deduplicates_for_five_minutes() {
 }
 
 #[test]
+fn copy_whose_body_is_lost_is_counted_and_holds_up_no_other() {
+    // Only the copies for a FIFO queue have a message group.
+    for name in [QUEUE, "orders"] {
+        let mut local = TestShard::new();
+        let mut remote = TestShard::with_id(REMOTE);
+        let topic = create_topic(&mut local, TOPIC, TopicAttributes::default());
+        let queue = remote.create(name, Attributes::default());
+        let to = QueueAddress { shard: Some(REMOTE), ..address(name) };
+        let endpoint = SubscriptionEndpoint::Queue(to);
+        let attributes = SubscriptionAttributes { endpoint, ..pushed() };
+        let copies = subscribe(&mut local, TOPIC, "all", attributes);
+
+        publish(&mut local, topic, &[("a", "g", "1"), ("b", "g", "2")]);
+        let first = local.peek(copies, PeekState::Visible)[0].message.id;
+        local.lose_body(first);
+        run_until_idle(&mut local, &mut remote);
+
+        let status = local.machine().subscription_status(copies).expect("it exists");
+        assert_eq!((status.counts.visible, status.totals.lost), (0, 1), "{name}");
+        assert_eq!(remote.receive_bodies(queue, 9, 1_000), ["b"], "{name}");
+    }
+}
+
+#[test]
 fn duplicate_has_the_time_of_its_original() {
     let ([mut test, _], topic, _) = two_shards(false, fifo_queue());
     publish(&mut test, topic, &[("a", "g", "1")]);
