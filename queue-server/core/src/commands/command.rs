@@ -258,7 +258,8 @@ pub enum Command {
     ///
     /// Refuses: `QueueMissing`, `MessageMissing`, `MessageInTransit`, `MessageUncommitted`, and for
     /// a move `QueueMigrating`, `TooManyLeased`, `RedriveToItself`, `RedriveTargetMissing`,
-    /// `TargetFull`, `NumbersExhausted`.
+    /// `TargetFull`, `NumbersExhausted`, and `BodyEmpty` if a recovery has lost the body that
+    /// another shard would need.
     #[bilrost(tag(22), message)]
     ChangeMessage {
         /// The queue.

@@ -48,7 +48,7 @@ pub struct MessageChange {
     pub(crate) place: MessagePlace,
     #[bilrost(3)]
     pub(crate) action: MessageAction,
-    /// The body, if the message goes to another shard.
+    /// The body, if the message goes to another shard. It is empty if a recovery has lost it.
     #[bilrost(4)]
     pub(crate) body: Option<Bytes>,
 }

@@ -3,6 +3,7 @@
 //! The leader looks the message up, and puts its place into the command, so that its row can be
 //! prefetched. If the message has left that place by then, the command is refused.
 
+use bytes::Bytes;
 use tercet_machine::{Context, Rows, ShardId, StoreFailure, TimestampMs};
 
 use crate::commands::message_change::{MessageAction, MessageChange, MessagePlace};
@@ -61,7 +62,14 @@ impl QueueReader<'_> {
         let row = &found.message.message;
         let target = action.target(home, row);
         let is_remote = target.is_some_and(|target| router.is_remote(target));
-        let body = if is_remote { rows.body(id.body())? } else { None };
+        // A message in transit has no body here either, but that one is not lost.
+        let is_in_transit =
+            found.message.position.is_some_and(|seq| queue.parts().leases.is_in_transit(seq));
+        let body = if is_remote && !is_in_transit {
+            Some(rows.body(id.body())?.unwrap_or_default())
+        } else {
+            None
+        };
 
         Ok(Some(PreparedChange {
             is_half: found.state == PeekState::Half,
@@ -153,6 +161,9 @@ impl<'a> MessageChanger<'a> {
         let route = match router.route(&target, &moved, self.change.body.as_ref(), rows) {
             Ok(Some(TransferRoute::Local(to))) if to == id => return Err(Refusal::RedriveToItself),
             Ok(Some(route)) => route,
+            Ok(None) if self.change.body.as_ref().is_some_and(Bytes::is_empty) => {
+                return Err(Refusal::BodyEmpty);
+            }
             // The target has migrated since the lookup.
             Ok(None) => return Err(Refusal::MessageMissing),
             Err(BlockedReason::QueueMissing) => return Err(Refusal::RedriveTargetMissing),

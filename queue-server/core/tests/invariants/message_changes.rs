@@ -154,6 +154,18 @@ fn rejected_message_returns_with_its_delay_and_its_key() {
 }
 
 #[test]
+fn message_whose_body_is_lost_cannot_leave_its_shard_but_can_be_deleted() {
+    for state in STATES {
+        let (mut test, queue, id) = one_message(state);
+        test.lose_body(id);
+
+        let reply = change(&mut test, queue, id, &move_away());
+        assert_eq!(reply, Reply::Refused(Refusal::BodyEmpty), "{state:?}");
+        assert_eq!(change(&mut test, queue, id, &MessageAction::Delete), Reply::Done);
+    }
+}
+
+#[test]
 fn refused_move_changes_nothing() {
     for state in STATES {
         let (mut test, queue, id) = one_message(state);
