@@ -172,7 +172,7 @@ pub enum TopicCommand {
     },
     /// Pauses or resumes a subscription or a dead-letter policy; see [`crate::Flow`]. Reply: `Done`.
     ///
-    /// Refuses: `QueueMissing` if there is no such flow, `QueueMigrating`.
+    /// Refuses: `QueueMissing` if there is no such flow, `QueueMigrated`, `QueueMigrating`.
     #[bilrost(tag(30), message)]
     PauseFlow {
         /// The queue in which its messages wait.

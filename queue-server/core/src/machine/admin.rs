@@ -133,6 +133,7 @@ impl QueueMachine {
         is_paused: bool,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
+        self.find_live(id)?;
         if self.flow_of(id).ok_or(Refusal::QueueMissing)?.is_paused == is_paused {
             return Ok(Reply::Done);
         }

@@ -12,7 +12,7 @@ use tercet_machine::{
 use tercet_queue_core::limits::DEAD_LETTER_RETRY_MS;
 use tercet_queue_core::{
     Attributes, Command, DeadLetterCount, DeadLetterPolicy, DueWork, MessageId, MigrationPhase,
-    NewMessage, QueueId, Refusal, Reply, SettleAction, TransactionPolicy,
+    NewMessage, QueueId, Refusal, Reply, SettleAction, TopicCommand, TransactionPolicy,
 };
 
 use crate::golden::hex;
@@ -293,6 +293,7 @@ fn source_redirects_after_the_cutover() {
         Command::Receive { queue, count: 1, lease_ms: None },
         Command::settle_each(queue, [receipt], SettleAction::Ack),
         Command::Purge { queue },
+        Command::Topic(TopicCommand::PauseFlow { queue, is_paused: true }),
         Command::DeleteQueue { name: "orders".to_owned() },
         Command::CreateQueue {
             name: "orders".to_owned(),
