@@ -86,7 +86,8 @@ pub enum TopicCommand {
     /// endpoint, even if they do not match a new filter.
     ///
     /// Refuses: `NameInvalid`, `DeadLetterQueueMissing` (if it is changed), `ShardOutOfRange`,
-    /// `TopicMissing`, `SubscriptionMissing`, and those of the attributes as for `Subscribe`.
+    /// `TopicMissing`, `SubscriptionMissing`, `SubscriptionExists` if the endpoint would get a
+    /// second subscription with a format of SNS, and those of the attributes as for `Subscribe`.
     #[bilrost(tag(24), message)]
     SetSubscription {
         /// The topic's name.

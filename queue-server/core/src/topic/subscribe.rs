@@ -102,13 +102,7 @@ impl TopicCommands<'_> {
         attributes: &SubscriptionAttributes,
     ) -> Result<(), Refusal> {
         let topic = self.topics.get(topic).ok_or(Refusal::TopicMissing)?;
-        // SNS identifies a subscription by its endpoint.
-        let has_twin = attributes.is_of_sns()
-            && self
-                .topics
-                .subscriptions_of(topic)
-                .any(|other| other.is_of_sns() && other.endpoint.is_same(&attributes.endpoint));
-        if topic.subscriptions.contains_key(name) || has_twin {
+        if topic.subscriptions.contains_key(name) || self.has_twin(topic, attributes) {
             return Err(Refusal::SubscriptionExists);
         }
 
@@ -122,6 +116,11 @@ impl TopicCommands<'_> {
             return Err(Refusal::TooManySubscriptions);
         }
         self.check_settings_fit(topic, None, attributes)
+    }
+
+    /// Whether the topic has a subscription that SNS could not tell from one with these attributes.
+    fn has_twin(&self, topic: &Topic, attributes: &SubscriptionAttributes) -> bool {
+        self.topics.subscriptions_of(topic).any(|other| are_twins(other, attributes))
     }
 
     /// For the refusals, see [`crate::TopicCommand::SetSubscription`].
@@ -148,6 +147,11 @@ impl TopicCommands<'_> {
         let topic = self.topics.by_id.get(&topic_id).ok_or(Refusal::TopicMissing)?;
         let current = self.topics.subscriptions.get(&queue).ok_or(Refusal::SubscriptionMissing)?;
         let attributes = current.attributes.changed(changes).relative_to(context.shard);
+        // A subscription that keeps its identity must not be taken for its own twin.
+        if !are_twins(&current.attributes, &attributes) && self.has_twin(topic, &attributes) {
+            return Err(Refusal::SubscriptionExists);
+        }
+
         attributes.check(&topic.definition)?;
         if state == Some(SubscriptionState::Pending) && current.is_confirmed() {
             return Err(Refusal::NotConfirmable);
@@ -353,6 +357,11 @@ impl TopicCommands<'_> {
         address.shard.is_none()
             && !self.migrations.has_queue_or_redirect(self.queues, &address.queue)
     }
+}
+
+/// Whether SNS takes both for the same subscription. It identifies one by its endpoint.
+fn are_twins(one: &SubscriptionAttributes, other: &SubscriptionAttributes) -> bool {
+    one.is_of_sns() && other.is_of_sns() && one.endpoint.is_same(&other.endpoint)
 }
 
 fn has_filter_policy(attributes: &SubscriptionAttributes) -> bool {

@@ -346,6 +346,24 @@ fn invalid_settings_of_sns_are_refused() {
 }
 
 #[test]
+fn no_change_gives_an_endpoint_two_subscriptions_of_sns() {
+    let (mut test, _) = with_topic();
+    subscribe(&mut test, "news", "web", of_sns(pushed()));
+    subscribe(&mut test, "news", "plain", pushed());
+    subscribe(&mut test, "news", "queued", of_sns(to_queue("orders")));
+    let to_raw = SubscriptionChanges { format: Some(NotifyFormat::SnsRaw), ..Default::default() };
+    let to_web = SubscriptionChanges { endpoint: Some(pushed().endpoint), ..Default::default() };
+
+    for (name, changes) in [("plain", to_raw.clone()), ("queued", to_web.clone())] {
+        assert_refused(&mut test, set_command("news", name, changes), Refusal::SubscriptionExists);
+    }
+
+    // A subscription is not its own twin.
+    set_subscription(&mut test, "web", to_raw);
+    set_subscription(&mut test, "web", to_web);
+}
+
+#[test]
 fn filter_policies_are_limited_in_number_memory_and_work() {
     let excluding = |count| {
         let values = vec!["1"; count].join(",");
