@@ -6,7 +6,7 @@ use tercet_queue_core::{NameKind, QueueLocation};
 
 use crate::data_keys::WrappedKeys;
 use crate::key_pairs::{KeyCommand, KeyRefusal};
-use crate::limits::MAX_DIRECTORY_COMMAND_BYTES;
+use crate::limits::{MAX_DATA_KEYS_COMMAND_BYTES, MAX_DIRECTORY_COMMAND_BYTES};
 use crate::quotas::Quota;
 
 /// Maximum number of shards that a command may list.
@@ -123,7 +123,11 @@ pub enum DirectoryCommand {
 impl DirectoryCommand {
     /// The check that precedes all work. Refuses: `CommandTooLarge`.
     pub fn check_size(&self) -> Result<(), DirectoryRefusal> {
-        if bilrost::Message::encoded_len(self) > MAX_DIRECTORY_COMMAND_BYTES {
+        let max_bytes = match self {
+            Self::SetDataKeys(_) => MAX_DATA_KEYS_COMMAND_BYTES,
+            _ => MAX_DIRECTORY_COMMAND_BYTES,
+        };
+        if bilrost::Message::encoded_len(self) > max_bytes {
             return Err(DirectoryRefusal::CommandTooLarge);
         }
         Ok(())

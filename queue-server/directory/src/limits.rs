@@ -36,3 +36,6 @@ pub const MAX_DATA_KEYS: usize = 1_000;
 pub const MAX_QUOTAS: usize = 1_000;
 /// Bytes of a command for the directory.
 pub const MAX_DIRECTORY_COMMAND_BYTES: usize = 128 * 1024;
+/// Bytes of the command that sets the data keys. It contains all of them, about 150 bytes for each,
+/// and so needs more than other commands.
+pub const MAX_DATA_KEYS_COMMAND_BYTES: usize = 256 * 1024;

@@ -1,10 +1,12 @@
-//! Key pairs and their grants.
+//! Key pairs and their grants, and the data keys.
 
 use tercet_machine::{MemoryStore, ShardId, TimestampMs};
+use tercet_queue_core::limits::MAX_SECRET_BYTES;
 use tercet_queue_core::{Creator, EncryptedSecret};
+use tercet_queue_directory::limits::MAX_DATA_KEYS;
 use tercet_queue_directory::{
-    DirectoryCommand, DirectoryMachine, DirectoryReply, Grant, KeyCommand, KeyPair, KeyRefusal,
-    Permission,
+    DirectoryCommand, DirectoryMachine, DirectoryRefusal, DirectoryReply, Grant, KeyCommand,
+    KeyPair, KeyRefusal, Permission, WrappedKey, WrappedKeys,
 };
 
 use crate::commands::{create, grant, run, secret};
@@ -108,5 +110,24 @@ fn grants_apply_to_matching_names_and_secrets_are_not_printed() {
             "{pattern} {permissions} {permission:?} {queue:?}"
         );
         assert!(!format!("{pair:?}").contains("hush"));
+    }
+}
+
+#[test]
+fn data_keys_are_limited_by_their_number_and_not_by_the_size_of_the_command() {
+    let mut store = MemoryStore::default();
+    let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("empty store");
+    let longest = secret(&"k".repeat(MAX_SECRET_BYTES));
+    let table =
+        [(MAX_DATA_KEYS, Ok(())), (MAX_DATA_KEYS + 1, Err(DirectoryRefusal::TooManyDataKeys))];
+
+    for (revision, (count, expected)) in (0..).zip(table) {
+        let ids = (0..=u32::MAX).rev().take(count);
+        let keys = ids.map(|id| WrappedKey { id, key: longest.clone() }).collect();
+        let signing_key = Some(secret(&"s".repeat(4_096)));
+        let command = DirectoryCommand::SetDataKeys(WrappedKeys { revision, keys, signing_key });
+
+        let reply = run(&mut store, &mut host, revision + 1, &command);
+        assert_eq!(reply, DirectoryReply::Done(expected), "{count} keys");
     }
 }
