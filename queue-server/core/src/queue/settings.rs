@@ -73,8 +73,13 @@ impl Queue {
         if attributes.rewind_s == 0 {
             self.retained.drop_all();
         }
-        // The messages that a paused policy has kept may be past their retention.
-        if self.definition.attributes.is_flow_paused && attributes.dead_letter.is_none() {
+
+        // The messages that a paused policy has kept may be past their retention. Its pause also
+        // ends when the policy is removed, or gets another dead-letter queue.
+        let was_paused = self.definition.attributes.is_flow_paused;
+        let would_drop = attributes.dead_letter.is_none()
+            || (attributes.drop_expired && !attributes.is_flow_paused);
+        if was_paused && would_drop {
             self.counters.resumed_at = now;
         }
 

@@ -8,7 +8,7 @@ use tercet_queue_core::{
 
 use crate::message_changes::remote_address;
 use crate::migrations::{REMOTE, run_until_idle};
-use crate::test_shard::TestShard;
+use crate::test_shard::{TestShard, with_dead_letter_queue};
 use crate::topics::{publication, publish_command, subscribe, to_queue, with_topic};
 
 const DAY_MS: u64 = 86_400_000;
@@ -121,6 +121,28 @@ fn a_paused_policy_keeps_its_dead_letters_also_with_drop_expired() {
     shard.advance_ms(600_000);
     run_until_idle(&mut shard, &mut remote);
     assert_eq!(shard.peek(dead, PeekState::Visible).len(), 1);
+}
+
+#[test]
+fn a_paused_policy_with_drop_expired_hands_its_dead_letters_to_a_new_queue() {
+    let (mut shard, _) = with_topic();
+    shard.create("dead", Attributes::default());
+    let other = shard.create("other", Attributes::default());
+    let attributes = with_dead_letter_queue("dead", DeadLetterCount::Failed, 1);
+    let queue = shard.create("jobs", Attributes { drop_expired: true, ..attributes });
+
+    shard.run_topic(TopicCommand::PauseFlow { queue, is_paused: true });
+    shard.send(queue, &[("kept", 0)]);
+    let receipt = shard.receive(queue, 1, 1_000)[0].receipt;
+    shard.release_failed(queue, receipt, 0);
+    shard.advance_ms(30 * DAY_MS);
+    shard.tick();
+
+    let policy = with_dead_letter_queue("other", DeadLetterCount::Failed, 1).dead_letter;
+    let changes = AttributeChanges { dead_letter: Some(policy), ..Default::default() };
+    shard.run(&Command::SetQueueAttributes { name: "jobs".to_owned(), changes });
+    shard.tick();
+    assert_eq!(shard.receive_bodies(other, 9, 1_000), ["kept"]);
 }
 
 #[test]
