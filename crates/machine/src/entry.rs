@@ -106,8 +106,8 @@ pub enum SystemCommand {
         #[bilrost(2)]
         stream: OutboxStream,
         /// The outbox incarnation of the source, which rises each time that the source is
-        /// recovered. If it is lower than in an earlier delivery, the records are rejected. If it is
-        /// higher, they are new, whatever their numbers.
+        /// recovered. If it is lower than in an earlier delivery, the records were applied before,
+        /// and are only acknowledged. If it is higher, they are new, whatever their numbers.
         #[bilrost(3)]
         incarnation: u64,
         /// Sequence number of the first record.

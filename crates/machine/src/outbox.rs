@@ -72,7 +72,7 @@ struct SendPosition {
     /// The sequence number of the last record that the target has acknowledged.
     #[bilrost(2)]
     acknowledged: u64,
-    /// Records with lower numbers were posted before the last recovery.
+    /// Records with lower numbers were posted before a recovery.
     #[bilrost(3)]
     resumed_at: u64,
     /// The incarnation of those records.
@@ -141,8 +141,12 @@ impl Outbox {
         }
     }
 
-    /// Begins a new incarnation. Its number is derived from the time, because the lost entries may have
-    /// begun one too.
+    /// Begins a new incarnation. Its number is derived from the time, because the lost entries may
+    /// have begun one too.
+    ///
+    /// A stream remembers only one former incarnation. If records of that one still wait, the
+    /// records behind them join the new incarnation. The target applies those a second time if the
+    /// lost entries had already delivered them.
     pub(crate) fn restart(&mut self, now: TimestampMs, rows: &mut Rows) {
         for (&target, position) in &mut self.streams {
             if position.waiting() > 0 && !position.has_former_records() {

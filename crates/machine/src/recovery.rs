@@ -34,13 +34,15 @@ pub struct Resumption {
 /// The part of a shard's state that a restore or a recovery sets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct RecoveryState {
-    /// The shard was restored and is not activated yet: it does nothing by itself that cannot be undone.
+    /// The shard was restored from a backup, and an operator has not activated it yet. Until then
+    /// it starts no work by itself that cannot be undone.
     #[bilrost(1)]
     pub is_restored: bool,
     /// The shard was recovered, and accepts no commands until it is checked.
     #[bilrost(2)]
     pub is_read_only: bool,
-    /// The shard was behind the others once. Its inbox then skips a gap in the records, and does not wait.
+    /// The shard has once continued from a copy that was behind the other shards. Its inbox then
+    /// skips missing records instead of waiting for them.
     #[bilrost(3)]
     pub is_recovered: bool,
     /// The records of other shards that were lost in such gaps.
@@ -67,7 +69,8 @@ impl RecoveryState {
         HostKey::Recovery.put(self, rows);
     }
 
-    /// Whether the machine waits for an entry with a time.
+    /// Whether the machine has yet to be told that it continues from a copy. That happens with the
+    /// next entry that has a time.
     #[must_use]
     pub const fn must_continue_from_copy(&self) -> bool {
         self.pending.is_some()

@@ -100,8 +100,8 @@ pub enum DirectoryCommand {
         #[bilrost(2)]
         token: u64,
     },
-    /// Wraps the data keys again, or adds some. The value has the revision that it replaces. Reply: `Done`.
-    /// Refuses: `DataKeysChanged`, `TooManyDataKeys`.
+    /// Replaces the stored data keys, to wrap them again or to add some. Its `revision` must equal
+    /// the stored one. Reply: `Done`. Refuses: `DataKeysChanged`, `TooManyDataKeys`.
     #[bilrost(12)]
     SetDataKeys(WrappedKeys),
     /// Stores what the policy of a queue or topic denies to calls without TLS, so that each node can check
@@ -121,7 +121,8 @@ pub enum DirectoryCommand {
 }
 
 impl DirectoryCommand {
-    /// The check that precedes all work. Refuses: `CommandTooLarge`.
+    /// Checks the encoded size of the command, before any work is done on it. Refuses:
+    /// `CommandTooLarge`.
     pub fn check_size(&self) -> Result<(), DirectoryRefusal> {
         let max_bytes = match self {
             Self::SetDataKeys(_) => MAX_DATA_KEYS_COMMAND_BYTES,

@@ -18,7 +18,7 @@ pub struct WrappedKey {
     /// The random number by which a sealed body names it.
     #[bilrost(1)]
     pub id: u32,
-    /// Its bytes.
+    /// The encrypted key.
     #[bilrost(2)]
     pub key: EncryptedSecret,
 }

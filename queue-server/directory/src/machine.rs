@@ -274,7 +274,8 @@ impl DirectoryMachine {
             .map(|(_, row)| row)
     }
 
-    /// Whether the team of a new name has fewer names than are free. So one team gets at most half of them.
+    /// Whether the team of a new name uses fewer names than the directory has free. So one team
+    /// gets at most half of all names.
     fn is_within_share(&self, name: &str) -> bool {
         let free = MAX_NAMES.saturating_sub(self.locations.len());
         // While the directory is less than half full, no team's names need to be counted.

@@ -9,10 +9,10 @@ pub const ROLE_PREFIX: &str = "role/";
 /// The tokens of OpenID Connect that may assume a role.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct Trust {
-    /// Their claim `iss`.
+    /// The value that the claim `iss` of a token must have.
     #[bilrost(1)]
     pub issuer: String,
-    /// One of the values of their claim `aud`.
+    /// A value that the claim `aud` of a token must contain.
     #[bilrost(2)]
     pub audience: String,
     /// The claim that names the subject, such as `sub`, `email` or `groups`.
@@ -27,7 +27,7 @@ pub struct Trust {
 }
 
 impl Trust {
-    /// Whether a role can have it.
+    /// Whether all fields are within their limits.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         [&self.issuer, &self.audience, &self.claim, &self.subject]

@@ -38,7 +38,8 @@ impl QueueMachine {
         revision: u64,
         rows: &mut Rows,
     ) {
-        // The redirect may be all that has refused a late create here.
+        // The redirect is removed below. It may have been the only thing that refused a delayed
+        // create of this name, so the token has to refuse it from now on.
         self.queues.fence(token, rows);
         self.queues.forget_located(&name, rows);
         // A migration with a later revision belongs to a new queue with this name.

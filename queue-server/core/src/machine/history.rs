@@ -126,7 +126,8 @@ impl QueueMachine {
         reader.oldest_visible()
     }
 
-    /// As [`Self::oldest_visible`], without the messages of paused tenants.
+    /// As [`Self::oldest_visible`], without the messages of paused tenants. Errors: as
+    /// [`Self::message`].
     pub fn oldest_unpaused(
         &self,
         rows: &dyn RowSource,
@@ -223,6 +224,8 @@ impl QueueMachine {
     /// One step of the first phase of [`Self::search`]: reads the rows of the next messages, at
     /// most 128. Only this phase needs the state machine, and entries may be applied between its
     /// steps. Returns whether another step is needed.
+    ///
+    /// Errors: the store failed, or a row is damaged.
     pub fn add_candidates(
         &self,
         rows: &dyn RowSource,

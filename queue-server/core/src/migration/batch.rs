@@ -152,7 +152,7 @@ impl BatchBuilder<'_, '_> {
 
     /// Adds the visible and the parked messages of a lane within `span`.
     fn add_unleased(&mut self, lane: u32, span: Range<u64>) -> Result<(), StoreFailure> {
-        // One more than fits shows that the batch is full.
+        // One message more than fits is listed, so that `add` notices when the batch is full.
         for seq in self.queue.list_unleased(lane, span, max_migration_messages().plus(1)) {
             self.add(self.queue.id_at(seq), |body| MigratingMessage::Unleased { seq, body })?;
         }

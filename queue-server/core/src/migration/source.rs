@@ -88,8 +88,9 @@ impl Migrator<'_> {
         }
     }
 
-    /// Called when this shard, or else `peer`, has lost entries. A migration that could wait for a
-    /// lost record is cancelled, and the targets say what they still wait for.
+    /// Called after the shard `peer` has lost entries, or with `None` after this shard has. Each
+    /// migration that could wait for a lost record is cancelled. Each incoming one tells its source
+    /// that it still waits.
     pub(crate) fn resume_after_loss(
         &mut self,
         now: TimestampMs,
@@ -110,7 +111,8 @@ impl Migrator<'_> {
         }
     }
 
-    /// Ends the wait of a target, unless its migration goes on anyway.
+    /// Answers a target that still waits for messages after a recovery. If the migration is
+    /// running, the target needs no answer. Otherwise it is started again, finished or cancelled.
     pub(super) fn on_target_waiting(
         &mut self,
         context: &Context,
@@ -269,7 +271,8 @@ impl Migrator<'_> {
         WorkOutcome::Done
     }
 
-    /// Moves a message from the queue into the outbox, unless it has left the queue meanwhile.
+    /// Moves a message from the queue into the outbox, unless it has left the queue meanwhile. One
+    /// whose body is lost is only removed.
     fn send_message(
         &mut self,
         context: &Context,

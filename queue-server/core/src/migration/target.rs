@@ -135,7 +135,7 @@ impl Migrator<'_> {
         if request.half_messages > capacity.half_messages {
             return Err(Refusal::TooManyHalfMessages);
         }
-        // As any queue, it has to leave as many lanes free as it takes.
+        // Like any other queue, it has to leave as many lanes free as it uses.
         if request.lanes.saturating_mul(2) > capacity.lanes {
             return Err(Refusal::TooManyLanes);
         }
@@ -153,7 +153,8 @@ impl Migrator<'_> {
         self.check_target(&request, context.now)?;
 
         let migration = IncomingMigration::new(from, request.revision);
-        // Not earlier than that of the source, whatever the clocks say. See `strays`.
+        // The time of the last change decides which of two queues with one name stays (see
+        // `strays`). So it must not be earlier than at the source, whatever the clocks say.
         let modified = context.now.max(request.sent_at);
         let id = self.add_target(context, request, modified, rows);
         self.put_incoming(id, migration, rows);

@@ -137,7 +137,7 @@ attributes! {
     /// Where messages go that cannot be consumed. Without a policy, they stay in the queue.
     (9, 10) dead_letter: Option<DeadLetterPolicy> = None => tercet_machine::Nested;
     /// How undecided half messages are checked with their producers. Without a policy, the queue
-    /// refuses half messages; those that exist can still be committed, but are not checked any more.
+    /// refuses half messages. The policy cannot be removed while any half message is undecided.
     (10, 11) transaction: Option<TransactionPolicy> = None => tercet_machine::Nested;
     /// Whether every event of a message is recorded. Recorded events stay until they expire.
     (11, 12) trace: bool = false;

@@ -70,8 +70,9 @@ impl Queue {
                 || self.is_too_old(row.enqueued, now))
     }
 
-    /// Sets when dead letters are tried again. A dead-letter queue that is being consumed accepts a
-    /// message now and then, and so keeps the delay short.
+    /// Sets when dead letters are tried again. The delay grows with the time for which they have
+    /// been blocked. A dead-letter queue that is being consumed accepts a message now and then,
+    /// which starts that time again.
     pub(crate) fn postpone_dead_letters(&mut self, now: TimestampMs) {
         let counters = &mut self.counters;
         // All messages that were in transit at the first rejection come back, too. They cause one retry.

@@ -22,8 +22,8 @@ use crate::parts::unique_keys::{HashedKey, KeyOwner, OwnerPlace};
 use crate::queue::send::PerMessage;
 use crate::queue::state::Queue;
 
-/// The queue in another shard that gets a copy of each new window, because a migration
-/// to it is sending the windows.
+/// The target of a migration that is sending the deduplication ids. It gets a copy of each id that
+/// is stored meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DedupCopyTarget {
     pub(crate) destination: Destination,

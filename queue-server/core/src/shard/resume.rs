@@ -28,7 +28,8 @@ use crate::queue::transfers::Transit;
 use crate::shard::id_pool::POOL_BLOCKS;
 use crate::shard::state::Queues;
 
-/// Blocks of message ids that a restore skips: one for each of 130,000 lost creations.
+/// The blocks of message ids that a restore skips. That is enough if the lost entries have created
+/// up to 130,000 queues, each of which takes one block.
 const SKIPPED_BLOCKS: u64 = POOL_BLOCKS >> 12;
 
 impl Queues {

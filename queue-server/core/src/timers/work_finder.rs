@@ -134,7 +134,8 @@ impl<'a> WorkFinder<'a> {
         let timers = self.queues.due().range(..=(self.now, QueueId(u32::MAX)));
         let redrives = self.redrives.due_times();
         let migrations = self.migrations.iter().map(|(id, it)| (*id, it.changed.min(self.now)));
-        // Work that is due "at once" has become so just now, if the queue is a newcomer.
+        // Work that is due "at once" has the time 0. It counts as having become due just now,
+        // because `turns` orders the queues that had no work before by this time.
         let timers = timers.map(|(due, id)| (*id, if due.0 == 0 { self.now } else { *due }));
         timers.chain(redrives).chain(migrations).filter(|(_, due)| *due <= self.now).collect()
     }

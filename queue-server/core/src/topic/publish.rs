@@ -201,7 +201,8 @@ impl TopicCommands<'_> {
         Ok(())
     }
 
-    /// How many of these subscriptions belong to no guest. Guests must not make a message too large to publish.
+    /// How many of these subscriptions were not made by guests. Only those count towards the size
+    /// of a publish, so that a guest cannot make it fail.
     fn count_own(&self, queues: &[QueueId]) -> usize {
         let subscriptions = queues.iter().filter_map(|queue| self.topics.subscriptions.get(queue));
         subscriptions.filter(|it| it.attributes.guest_team.is_none()).count()

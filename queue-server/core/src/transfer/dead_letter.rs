@@ -3,8 +3,8 @@
 //! that queues which are each other's dead-letter queues do not keep it for ever.
 //!
 //! If that queue does not accept it, the message stays in its source queue: a visible message stays
-//! visible, and any other is parked. The dead letters of a queue are then *blocked*. They have one
-//! time for a retry, which tries one of them. So their number costs no work.
+//! visible, and any other is parked. The dead letters of the queue are then *blocked*. They share
+//! one retry time, at which only one of them is tried. So the work does not grow with their number.
 
 use tercet_machine::{Context, Rows, StoreFailure, TimestampMs};
 
@@ -106,7 +106,8 @@ impl Router<'_> {
         Ok(items)
     }
 
-    /// The items that move the messages at `seqs`, or only the first while that is likely to fail.
+    /// The items that move the messages at `seqs`. While the move is likely to fail, only the first
+    /// message is tried.
     pub(crate) fn dead_letter_items(
         &self,
         queue: &Queue,

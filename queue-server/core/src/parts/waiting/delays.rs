@@ -163,7 +163,8 @@ impl Delays {
         };
     }
 
-    /// What the last due time of a message group will be once it is corrected.
+    /// The value that `due`, the last due time of a message group, will have after the running
+    /// correction.
     pub(crate) fn corrected(&self, lane: u32, due: TimestampMs) -> TimestampMs {
         let Some(DelayCorrection { set_back, unchecked }) = self.summary.correction else {
             return due;
