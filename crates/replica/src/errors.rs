@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use tercet_machine::{FORMAT_VERSION, LoadError, ShardId};
 
+use crate::state::{is_locked, shows_damage};
+
 /// Why a node or one of its shards does not start. Each needs an operator; none is retried.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -136,7 +138,20 @@ impl StartError {
             LoadError::Newer { found, supported } => {
                 Self::NewerFeatureLevel { found: found.0, supported: supported.0 }
             }
-            error => Self::damaged(shard, error),
+            LoadError::Store(failure) => Self::open(shard, failure),
+            LoadError::Row { .. } => Self::damaged(shard, error),
+        }
+    }
+
+    /// The error for a shard whose log or rows do not open. Only damage calls for a replacement.
+    pub(crate) fn open(shard: ShardId, error: &dyn std::fmt::Display) -> Self {
+        if is_locked(error) {
+            Self::InUse
+        } else if shows_damage(error) {
+            Self::damaged(shard, error)
+        } else {
+            let text = format!("the files of shard {} cannot be opened: {error}", shard.0);
+            Self::DataDir(std::io::Error::other(text))
         }
     }
 

@@ -256,9 +256,9 @@ impl RaftNode {
     /// With a directory, use [`Self::host_shards`] instead. Loading blocks the task.
     pub async fn add_shard<M: Machine>(&self, id: ShardId) -> Result<RaftGroup<M>, StartError> {
         let log = ShardLog::open(id, Arc::clone(&self.log))
-            .map_err(|error| StartError::damaged(id, &error))?;
+            .map_err(|error| StartError::open(id, &error))?;
         let rows = run_in_place(|| self.open_rows(id, &log, M::DENSE_KEYS))
-            .map_err(|error| StartError::damaged(id, &error))?;
+            .map_err(|error| StartError::open(id, &error))?;
         self.open_shard(id, log, rows).await
     }
 

@@ -13,14 +13,14 @@ use tercet_machine::{StoreFailure, StoreFailureKind};
 
 /// RocksDB's errors about damaged files begin with this word.
 const CORRUPTION: &str = "Corruption";
-/// Errors of the system that say nothing about a file. RocksDB passes them on only as text.
-const UNRELATED_ERRORS: [&str; 5] = [
-    "Too many open files",
-    "Cannot allocate memory",
-    "No space left",
-    "Permission denied",
-    "Read-only file system",
-];
+/// How RocksDB and the standard library mark an error of the operating system in their texts.
+const SYSTEM_ERROR_MARKS: [&str; 2] = ["IO error", "(os error "];
+/// The errors of the operating system that mean that a file has lost data: `ENOENT`, `EIO` (musl
+/// has its own text), and the two with which file systems report a wrong checksum.
+const DATA_LOSS_ERRORS: [&str; 5] =
+    ["No such file", "Input/output error", "I/O error", "Bad message", "Structure needs cleaning"];
+/// RocksDB's errors for a database that is still open, in this process or in another one.
+const LOCK_ERRORS: [&str; 2] = ["lock hold by current process", "While lock file"];
 
 /// The kind of the error with this text. RocksDB's status reaches Rust only as text: even
 /// `rocksdb::Error::kind` reads the first word.
@@ -47,8 +47,19 @@ pub(super) fn is_corruption(failure: &StoreFailure) -> bool {
 }
 
 /// Whether a failed read shows damage, such as a wrong checksum, a bad sector or a missing file.
-pub(super) fn shows_damage(failure: &StoreFailure) -> bool {
-    !UNRELATED_ERRORS.iter().any(|text| failure.message.contains(text))
+/// Other errors of the operating system, such as a missing permission, a held lock or too many open
+/// files, say nothing about the content of a file.
+pub(crate) fn shows_damage(error: &dyn std::fmt::Display) -> bool {
+    let text = error.to_string();
+    let is_system_error = SYSTEM_ERROR_MARKS.iter().any(|mark| text.contains(mark));
+
+    !is_system_error || DATA_LOSS_ERRORS.iter().any(|loss| text.contains(loss))
+}
+
+/// Whether an error means that the database is still open elsewhere.
+pub(crate) fn is_locked(error: &dyn std::fmt::Display) -> bool {
+    let text = error.to_string();
+    LOCK_ERRORS.iter().any(|lock| text.contains(lock))
 }
 
 /// The first damage that was found in a database.

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use super::tests::{TestStore, copy};
-use super::{RowEngine as _, StreamCheck};
+use super::tests::{DENSE, TestStore, copy};
+use super::{RocksBudget, RocksRows, RowEngine as _, StreamCheck};
 
 const KINDS: [&str; 3] = [".sst", ".blob", "MANIFEST"];
 
@@ -95,4 +95,14 @@ fn the_verification_of_a_backup_finds_it() {
 
         assert_eq!(checked.and_then(|()| check.finish()).is_ok(), kind == "no file", "{kind}");
     }
+}
+
+#[test]
+fn a_database_that_is_still_open_is_not_taken_for_damaged() {
+    let store = filled_store();
+    let dir = store.dir.path().join("rows");
+
+    let second = RocksRows::open(&dir, RocksBudget::default(), store.rows.log.clone(), Some(DENSE));
+    let error = second.map(drop).expect_err("the database is locked");
+    assert!(error.to_string().contains("LOCK"), "{error}");
 }

@@ -31,7 +31,8 @@ pub(super) fn new_digest() -> Digest {
 /// The table and blob files of the checkpoint in `dir`. Fails if its manifest is damaged.
 pub(super) fn list(dir: &Path) -> Result<Vec<StoredFile>, StoreFailure> {
     let current = fs::read_to_string(dir.join("CURRENT")).map_err(failed)?;
-    let manifest_name = Path::new(current.trim_end()).file_name().unwrap_or_default();
+    let manifest_name = Path::new(current.trim_end()).file_name();
+    let manifest_name = manifest_name.ok_or_else(|| corruption("CURRENT names no manifest"))?;
     let manifest = fs::read(dir.join(manifest_name)).map_err(failed)?;
     let checksums =
         manifest::checksums(&manifest).ok_or_else(|| corruption("the manifest does not decode"))?;

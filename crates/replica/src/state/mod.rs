@@ -58,6 +58,7 @@ mod two_phase_read;
 pub(crate) use applied_state::{AppliedState, Applier};
 pub(crate) use apply_loop::ApplyLoop;
 pub use change_listener::ChangeListener;
+pub(crate) use damage::{is_locked, shows_damage};
 pub(crate) use engine::{Position, RowEngine, RowScrub, visit_all};
 #[cfg(feature = "simulation")]
 pub(crate) use memory::MemoryRows;

@@ -89,8 +89,9 @@ impl RocksRows {
     /// has the bodies. `dense` is the state machine's range of keys that are packed into shared
     /// records.
     ///
-    /// If the database does not open, its files stay, and an empty one with [`RowEngine::damage`] stands
-    /// in for it. This fails instead if the position is lost too, or if no other member exists.
+    /// If the database is damaged, its files stay, and an empty one with [`RowEngine::damage`]
+    /// stands in for it. This fails instead if the position is lost too, or if no other member
+    /// exists. It also fails if the files cannot be read for another reason than damage.
     pub(crate) fn open(
         dir: &Path,
         budget: RocksBudget,
@@ -102,7 +103,7 @@ impl RocksRows {
         let error =
             match opened.and_then(|db| Self::new(dir, db, budget.clone(), log.clone(), dense)) {
                 Ok(rows) => return Ok(rows),
-                Err(error) if shows_damage(&failed(&error)) => error,
+                Err(error) if shows_damage(&error) => error,
                 Err(error) => return Err(error),
             };
 

@@ -11,7 +11,9 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use tercet_machine::{BodyRef, ShardId};
-use tercet_replica::{ProposeError, ScrubSchedule, Volume, read_file, verify_backup_files};
+use tercet_replica::{
+    ProposeError, ScrubSchedule, StartError, Volume, read_file, verify_backup_files,
+};
 use tercet_wait::Wait;
 
 use crate::export::collect_parts;
@@ -107,6 +109,28 @@ async fn two_damaged_replicas_are_repaired_from_the_third() {
     }
 
     write_and_converge(&cluster).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rows_that_cannot_be_opened_are_not_taken_for_damaged() {
+    let mut cluster = start().await;
+    cluster.stop(3).await;
+    cluster.wait_until_unlocked(3).await;
+    let rows = database(&cluster, 3);
+
+    // Unlike a missing permission, a link to itself also stops root.
+    let current = cluster.data_dir(3).join("shard-1/CURRENT");
+    let saved = cluster.data_dir(3).join("saved");
+    fs::rename(&current, &saved).expect("moved");
+    std::os::unix::fs::symlink(&current, &current).expect("linked");
+    let error = cluster.try_restart_when_free(3).await.expect_err("the rows cannot be opened");
+    assert!(matches!(error, StartError::DataDir(_)), "{error}");
+
+    fs::rename(&saved, &current).expect("moved back");
+    cluster.restart_when_free(3).await;
+    assert_eq!(database(&cluster, 3), rows);
+    wait_for("the replica serves", || has_all_bodies(&cluster, 3).then_some(())).await;
     cluster.stop_all().await;
 }
 
