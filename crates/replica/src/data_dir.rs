@@ -123,13 +123,20 @@ pub(crate) fn check_complete(data_dir: &Path) -> io::Result<()> {
         return Ok(());
     }
 
-    if !data_dir.join(IDENTITY).exists() {
+    if !data_dir.join(IDENTITY).try_exists()? {
         return Err(damaged_file(&data_dir.join(IDENTITY), "it is missing"));
     }
 
-    let has_log = fs::read_dir(data_dir.join(LOG)).is_ok_and(|mut files| files.next().is_some());
+    let log = data_dir.join(LOG);
+    let has_log = match fs::read_dir(&log) {
+        Ok(mut files) => files.next().is_some(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+        Err(error) => {
+            return Err(io::Error::new(error.kind(), format!("{}: {error}", log.display())));
+        }
+    };
     if !has_log {
-        return Err(damaged_file(&data_dir.join(LOG), "it is missing or empty"));
+        return Err(damaged_file(&log, "it is missing or empty"));
     }
     Ok(())
 }
@@ -183,5 +190,29 @@ pub(crate) fn remove_marker(data_dir: &Path, name: &str) -> io::Result<()> {
     match fs::remove_file(data_dir.join(name)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => File::open(data_dir)?.sync_all(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_file_is_not_reported_as_lost() {
+        for name in [IDENTITY, LOG] {
+            let dir = tempfile::tempdir().expect("a temporary directory");
+            let dir = dir.path();
+            fs::create_dir(shard_dir(dir, ShardId(1))).expect("created");
+            if name != IDENTITY {
+                fs::write(dir.join(IDENTITY), "").expect("written");
+            }
+            let lost = check_complete(dir).expect_err("the file is missing");
+            assert_eq!(lost.kind(), io::ErrorKind::InvalidData, "{name}: {lost}");
+
+            // Unlike a missing permission, a link to itself also stops root.
+            std::os::unix::fs::symlink(name, dir.join(name)).expect("linked");
+            let unreadable = check_complete(dir).expect_err("the file cannot be read");
+            assert_ne!(unreadable.kind(), io::ErrorKind::InvalidData, "{name}: {unreadable}");
+        }
     }
 }

@@ -107,10 +107,11 @@ impl RaftNode {
         shards_in(&self.config.data_dir)
     }
 
-    /// Whether this node has never opened a shard and was never restored.
+    /// Whether this node has never opened a shard and was never restored. Returns false if the data
+    /// directory cannot be read.
     #[must_use]
     pub fn is_blank(&self) -> bool {
-        !self.config.data_dir.join(RESTORED).exists()
+        matches!(self.config.data_dir.join(RESTORED).try_exists(), Ok(false))
             && self.stored_shards().is_ok_and(|shards| shards.is_empty())
     }
 
