@@ -30,6 +30,7 @@ mod flush;
 mod gaps;
 #[cfg(test)]
 mod gaps_tests;
+mod intact_file;
 mod live_bytes;
 mod manifest;
 #[cfg(feature = "simulation")]

@@ -5,14 +5,16 @@
 //!
 //! Invariant: it is written before the log is purged up to its position.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use tercet_machine::{Layout as _, StoreFailure};
 
 use super::engine::{Position, read_position};
+use super::intact_file::read_if_intact;
 use super::tables::failed;
-use crate::data_dir::{read_file, replace_file};
+use crate::data_dir::replace_file;
 
 pub(super) struct PositionFile(Mutex<PathBuf>);
 
@@ -22,14 +24,14 @@ impl PositionFile {
     }
 
     /// Returns `None` if the file is missing or damaged.
-    pub(super) fn read(&self) -> Option<Position> {
+    pub(super) fn read(&self) -> io::Result<Option<Position>> {
         read(&self.0.lock())
     }
 
     /// Records a checkpoint. Two of them can finish in either order.
     pub(super) fn advance(&self, position: &Position) -> Result<(), StoreFailure> {
         let path = self.0.lock();
-        if let Some(known) = read(&path)
+        if let Ok(Some(known)) = read(&path)
             && (known == *position
                 || known.applied.map(|id| id.index) > position.applied.map(|id| id.index))
         {
@@ -44,10 +46,10 @@ impl PositionFile {
     }
 }
 
-fn read(path: &Path) -> Option<Position> {
-    let text = read_file(path).ok()??;
-    let bytes = const_hex::decode(text).ok()?;
-    read_position(bytes).ok()
+fn read(path: &Path) -> io::Result<Option<Position>> {
+    let Some(text) = read_if_intact(path)? else { return Ok(None) };
+    let Ok(bytes) = const_hex::decode(text) else { return Ok(None) };
+    Ok(read_position(bytes).ok())
 }
 
 fn write(path: &Path, position: &Position) -> Result<(), StoreFailure> {

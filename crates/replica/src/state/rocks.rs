@@ -108,7 +108,7 @@ impl RocksRows {
             };
 
         // Until the first checkpoint there is no such file, and the log has all entries.
-        let position = PositionFile::in_dir(dir).read().unwrap_or_default();
+        let position = PositionFile::in_dir(dir).read()?.unwrap_or_default();
         if position.applied < log.state().purged || position.membership.nodes().count() == 1 {
             return Err(error);
         }

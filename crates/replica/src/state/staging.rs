@@ -12,10 +12,11 @@ use tercet_machine::{BodyRef, DenseKeyRange, Layout};
 
 use super::bodies::BODIES_FILE;
 use super::file_checksums;
+use super::intact_file::read_if_intact;
 use super::snapshot::{BodiesSink as _, is_safe_name};
 use super::snapshot_bodies::BodyLoader;
 use super::tables::RocksBudget;
-use crate::data_dir::{read_file, remove_dir_if_exists, replace_file};
+use crate::data_dir::{remove_dir_if_exists, replace_file};
 
 #[derive(Default)]
 struct Progress {
@@ -38,9 +39,10 @@ impl Progress {
     }
 
     /// Returns `None` if the file is missing or damaged.
-    fn read(dir: &Path) -> Option<Self> {
-        let text = read_file(&Self::path(dir)).ok()??;
-        Self::from_bytes(&const_hex::decode(text).ok()?.into()).ok()
+    fn read(dir: &Path) -> io::Result<Option<Self>> {
+        let Some(text) = read_if_intact(&Self::path(dir))? else { return Ok(None) };
+        let Ok(bytes) = const_hex::decode(text) else { return Ok(None) };
+        Ok(Self::from_bytes(&bytes.into()).ok())
     }
 
     fn write(&self, dir: &Path) -> io::Result<()> {
@@ -65,8 +67,8 @@ impl StagedSnapshot {
         budget: RocksBudget,
         dense: Option<DenseKeyRange>,
     ) -> io::Result<Self> {
-        let progress = match Progress::read(&dir) {
-            Some(progress) if progress.backup_id == backup_id && dir.exists() => progress,
+        let progress = match Progress::read(&dir)? {
+            Some(progress) if progress.backup_id == backup_id && dir.try_exists()? => progress,
             _ => {
                 Self::delete(&dir)?;
                 fs::create_dir_all(&dir)?;
@@ -82,7 +84,7 @@ impl StagedSnapshot {
     pub(crate) fn delete(dir: &Path) -> io::Result<()> {
         let progress = Progress::path(dir);
         if let Some(parent) = dir.parent()
-            && progress.exists()
+            && progress.try_exists()?
         {
             fs::remove_file(progress)?;
             File::open(parent)?.sync_all()?;
@@ -220,5 +222,19 @@ mod tests {
         for body in (1..=30).map(BodyRef) {
             assert_eq!(target.rows.body(body), source.rows.body(body));
         }
+    }
+
+    #[test]
+    fn unreadable_progress_deletes_nothing() {
+        let scratch = tempfile::tempdir().expect("a temporary directory");
+        let dir = scratch.path().join("staged");
+        let open = || StagedSnapshot::open(dir.clone(), "backup", RocksBudget::default(), None);
+        open().expect("opened").append("000099.sst", b"loaded").expect("written");
+
+        // Unlike a missing permission, a link to itself also stops root.
+        let progress = Progress::path(&dir);
+        std::os::unix::fs::symlink(&progress, &progress).expect("linked");
+        open().map(drop).expect_err("the progress cannot be read");
+        assert!(dir.join("000099.sst").exists());
     }
 }
