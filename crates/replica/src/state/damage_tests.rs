@@ -106,3 +106,12 @@ fn a_database_that_is_still_open_is_not_taken_for_damaged() {
     let error = second.map(drop).expect_err("the database is locked");
     assert!(error.to_string().contains("LOCK"), "{error}");
 }
+
+#[test]
+fn an_unreadable_scratch_directory_is_no_damage_of_a_backup() {
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    fs::create_dir(scratch.path().join("CURRENT")).expect("created");
+
+    let error = StreamCheck::new(scratch.path().to_owned()).finish().expect_err("unreadable");
+    assert_ne!(error.kind(), std::io::ErrorKind::InvalidData, "{error}");
+}

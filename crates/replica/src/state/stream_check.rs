@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use super::bodies::{BODIES_FILE, decode_bodies};
+use super::damage::shows_damage;
 use super::file_checksums;
 use super::snapshot::is_safe_name;
 
@@ -53,7 +54,11 @@ impl StreamCheck {
             return Err(damaged("the last body is incomplete"));
         }
 
-        let files = file_checksums::list(&self.dir).map_err(damaged)?;
+        let files = match file_checksums::list(&self.dir) {
+            Ok(files) => files,
+            Err(failure) if shows_damage(&failure) => return Err(damaged(failure)),
+            Err(failure) => return Err(io::Error::other(failure)),
+        };
         files.iter().try_for_each(|file| file.check(&self.digests[&file.name])).map_err(damaged)
     }
 }
