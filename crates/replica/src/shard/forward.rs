@@ -108,18 +108,23 @@ impl<M: Machine> RaftGroup<M> {
         self.wait_for_new_leader(Some(self.0.node)).await;
     }
 
-    /// As [`Self::read`], on any member. Fails with `NotLeader` if the replica has not caught up with a leader
-    /// within `deadline`, and at once on a non-member. Fails with `Stopped` if it is halted or stopping.
+    /// As [`Self::read`], on any member. It asks the leader for the read index, and reads the local
+    /// replica once that has applied it.
+    ///
+    /// # Errors
+    /// `NotLeader` if the replica has not caught up with a leader within `deadline`, and at once on
+    /// a non-member. `Stopped` if the replica is halted or stopping.
     pub async fn read_via_leader<T>(
         &self,
         deadline: Duration,
         read: impl Fn(&View<'_, M>) -> T,
     ) -> Result<T, ReadError> {
-        let Ok(caught_up) = timeout(deadline, Box::pin(self.catch_up_with_leader(deadline))).await
-        else {
-            return Err(ReadError::NotLeader { leader: self.leader() });
-        };
-        caught_up?;
+        // A halted replica applies nothing, so it would wait for the whole deadline.
+        self.check_not_halted()?;
+
+        let caught_up = timeout(deadline, Box::pin(self.catch_up_with_leader(deadline))).await;
+        self.check_not_halted()?;
+        caught_up.map_err(|_| ReadError::NotLeader { leader: self.leader() })??;
 
         self.read_stale(read)
     }

@@ -356,9 +356,7 @@ impl<M: Machine> RaftGroup<M> {
     /// call. Fails with `NotLeader` unless a majority confirms this node's leadership, and with `Stopped`
     /// if the replica is halted or stopping.
     pub async fn read<T>(&self, read: impl Fn(&View<'_, M>) -> T) -> Result<T, ReadError> {
-        if let Some(reason) = self.halted() {
-            return Err(ReadError::Stopped(reason));
-        }
+        self.check_not_halted()?;
 
         match confirm_leadership(&self.0.raft, &self.0.leadership).await {
             Ok(true) => self.read_stale(read),
@@ -477,10 +475,15 @@ impl<M: Machine> RaftGroup<M> {
         Ok(())
     }
 
-    fn check_readable(&self) -> Result<(), ReadError> {
-        if let Some(reason) = self.halted() {
-            return Err(ReadError::Stopped(reason));
+    pub(super) fn check_not_halted(&self) -> Result<(), ReadError> {
+        match self.halted() {
+            Some(reason) => Err(ReadError::Stopped(reason)),
+            None => Ok(()),
         }
+    }
+
+    fn check_readable(&self) -> Result<(), ReadError> {
+        self.check_not_halted()?;
         if self.is_non_member() {
             return Err(ReadError::NotLeader { leader: self.leader() });
         }

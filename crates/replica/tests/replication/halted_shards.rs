@@ -2,7 +2,7 @@
 //! replica applies no further entries until it gets a snapshot or a fixed release.
 
 use tercet_machine::{RequestId, ShardId};
-use tercet_replica::ProposeError;
+use tercet_replica::{ProposeError, ReadError};
 
 use crate::loopback::{DEADLINE, LoopbackCluster, wait_for, write};
 use crate::register::Command;
@@ -87,6 +87,22 @@ async fn panic_in_apply_halts_only_its_shard() {
     cluster.restart_when_free(follower).await;
     assert_eq!(halted_at(&cluster).await, index, "a restart changes nothing");
     cluster.propose(OTHER_SHARD, &write(1, 3)).await.expect("the other shard serves");
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn read_on_a_halted_follower_names_the_halt() {
+    let cluster = start().await;
+    let panics = Command::Panics { nodes: ALL_NODES };
+    cluster.propose(SHARD, &panics).await.expect_err("the leader halts");
+    halted_at(&cluster).await;
+
+    let follower = cluster.follower(SHARD).await;
+    let read = cluster.shard(follower, SHARD).read_via_leader(DEADLINE, |_| ()).await;
+    assert!(
+        matches!(&read, Err(ReadError::Stopped(text)) if text.contains("a planted assertion")),
+        "{read:?}"
+    );
     cluster.stop_all().await;
 }
 
