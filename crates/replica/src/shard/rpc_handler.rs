@@ -14,7 +14,7 @@ use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest};
 use parking_lot::Mutex;
-use tercet_machine::{Answer, Command, Layout as _, Machine, SystemCommand};
+use tercet_machine::{Answer, BodyRef, Command, Layout as _, Machine, SystemCommand};
 use tercet_runtime::{run_blocking, run_in_place};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
@@ -29,7 +29,7 @@ use crate::net::{
     ShardRpc, TransferKey, write_append_result, write_install_response, write_vote_response,
 };
 use crate::raft_types::{Config, LogId, Snapshot, SnapshotMeta, Vote};
-use crate::state::{ApplyLoop, SnapshotFile};
+use crate::state::{ApplyLoop, SnapshotFile, shows_damage};
 
 /// A snapshot transfer that receives nothing for this long is deleted.
 const TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -123,11 +123,7 @@ impl<M: Machine> RpcHandler<M> {
                 Ok(clock.report().to_bytes())
             }
             Request::ReadIndex => Ok(self.shard.read_index().await?.to_bytes()),
-            Request::Body { body } => {
-                self.shard.check_intact()?;
-                // If the body is damaged on this replica too, the response reports it as missing.
-                Ok(self.shard.read_bodies(|rows| rows.body(body)).ok().flatten().to_bytes())
-            }
+            Request::Body { body } => Ok(self.intact_body(body)?.to_bytes()),
             Request::Entry { index } => Ok(self.committed_entry(index).to_bytes()),
             Request::MembershipInfo => self
                 .shard
@@ -143,6 +139,17 @@ impl<M: Machine> RpcHandler<M> {
             Request::ForwardedCall { .. } => {
                 Err(ShardError::Protocol("a forwarded call is not for a shard"))
             }
+        }
+    }
+
+    /// A body for a peer that repairs its copy. Returns `None` if this replica lacks it, or if it is
+    /// damaged here too. A peer stops if all members say so, so any other failure is an error.
+    fn intact_body(&self, body: BodyRef) -> Result<Option<Bytes>, ShardError> {
+        self.shard.check_intact()?;
+
+        match self.shard.read_bodies(|rows| rows.body(body)) {
+            Err(failure) if shows_damage(&failure) => Ok(None),
+            read => Ok(read?),
         }
     }
 
