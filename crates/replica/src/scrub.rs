@@ -22,6 +22,7 @@ use crate::cluster_clock::WallClock;
 use crate::limits::{SCRUB_BYTES_PER_S, SCRUB_INITIAL_DELAY, SCRUB_INTERVAL, SCRUB_STEP_BYTES};
 use crate::log::{LogEngine, ScrubPosition};
 use crate::shard::ShardControl;
+use crate::state::shows_damage;
 
 /// How often and how fast a node scrubs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,7 +161,9 @@ impl ScrubTask {
             let id = shard.status().shard.0;
             if let Err(error) = self.scrub_rows(shard).await? {
                 tracing::error!(shard = id, %error, "the scrub of the rows has failed");
-                self.stats.lock().damaged += 1;
+                if shows_damage(&error) {
+                    self.stats.lock().damaged += 1;
+                }
             }
         }
         Ok(())
