@@ -129,7 +129,17 @@ impl<M: Machine> ReplicaHost<M> {
                     }
                 }
                 Some(ended) = tasks.join_next() => {
-                    hosted.remove(&ended.ok()??);
+                    match ended {
+                        Ok(id) => {
+                            hosted.remove(&id?);
+                        }
+                        // Its shard stays in `hosted`, so that the panic is not repeated.
+                        Err(error) if error.is_panic() => tracing::error!(
+                            %error,
+                            "a replica could not be opened or deleted; restart this node"
+                        ),
+                        Err(_) => return None,
+                    }
                 }
             }
 
