@@ -242,7 +242,8 @@ impl ClusterClock {
         let refusals = &mut self.state.lock().refusals;
         *refusals = match *refusals {
             _ if result.is_ok() => None,
-            // Anybody can repeat an old request, or a presigned URL.
+            // Anybody can repeat an old request or a presigned URL, so only signatures with a newer
+            // time are counted.
             Some(earlier) if signed_s <= earlier.last_signed_s => Some(earlier),
             earlier => Some(Refusals {
                 count: earlier.map_or(1, |earlier| earlier.count.saturating_add(1)),

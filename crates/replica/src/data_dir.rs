@@ -166,6 +166,9 @@ pub fn read_file(path: &Path) -> io::Result<Option<String>> {
 
 /// Replaces a file by `text` and a line with its checksum. After a crash the file has either the
 /// old or the new content.
+///
+/// # Errors
+/// Fails if the file cannot be written or synced. It may have the new content anyway.
 pub fn replace_file(path: &Path, text: &str) -> io::Result<()> {
     let temporary_path = path.with_extension("new");
     let mut file = File::create(&temporary_path)?;

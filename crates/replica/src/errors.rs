@@ -6,13 +6,14 @@ use tercet_machine::{FORMAT_VERSION, LoadError, ShardId};
 
 use crate::state::{is_locked, shows_damage};
 
-/// Why a node or one of its shards does not start. Each needs an operator; none is retried.
+/// Why a node or one of its shards does not start. During the start of the process each of these
+/// errors needs an operator. A running node keeps retrying a replica that does not open.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The data directory cannot be read or written.
     #[error("data directory: {0}")]
     DataDir(#[from] std::io::Error),
-    /// Another process uses the data directory.
+    /// Another process uses the data directory, or still has the rows of a shard open.
     #[error("the data directory is in use by another process")]
     InUse,
     /// The data directory belongs to another node.

@@ -68,8 +68,8 @@ pub struct RaftNodeConfig {
     pub members: BTreeMap<u64, String>,
     /// Raft's timeouts.
     pub timers: RaftTimers,
-    /// How long a command waits for others to share its log entry. 0, the usual value, gives the
-    /// lowest latency: only commands that are ready at the same time share an entry.
+    /// How long a command waits for others to share its log entry. Zero is the usual value, and
+    /// gives the lowest latency: only commands that are ready at the same time share an entry.
     pub linger: Duration,
     /// The node's system clock.
     pub wall: WallClock,
@@ -254,6 +254,12 @@ impl RaftNode {
 
     /// Opens a shard. In a cluster without a directory, all nodes become the members of a new one.
     /// With a directory, use [`Self::host_shards`] instead. Loading blocks the task.
+    ///
+    /// # Errors
+    /// `Damaged` if the log or the rows have lost data that no other member can replace, `DataDir`
+    /// or `InUse` if their files cannot be opened, and `NewerFeatureLevel` for rows of a newer
+    /// release. `LostEntries`, `DataDirReplaced` or `GivenUp` if the peers show that this node must
+    /// not vote again.
     pub async fn add_shard<M: Machine>(&self, id: ShardId) -> Result<RaftGroup<M>, StartError> {
         let log = ShardLog::open(id, Arc::clone(&self.log))
             .map_err(|error| StartError::open(id, &error))?;
@@ -495,13 +501,21 @@ impl RaftNode {
         self.shards.find(id)?.state_hash()
     }
 
-    /// Transfers the leadership of a shard to `to`, or to the voter with the longest log among
-    /// those that answer and are not drained.
+    /// Begins to transfer the leadership of a shard to `to`, or to the voter with the longest log
+    /// among those that answer and are not drained. It does not wait for the election, so `Ok` does
+    /// not mean that the other node leads.
+    ///
+    /// # Errors
+    /// `NotLeader` unless this node leads. `NoSuccessor`, `NotVoter`, `SickDisk` or `Member` if the
+    /// target cannot take over.
     pub async fn transfer_leader(&self, id: ShardId, to: Option<u64>) -> Result<(), ShardError> {
         self.shards.find(id)?.transfer_leader(to).await
     }
 
     /// Changes the members of a shard that this node leads.
+    ///
+    /// # Errors
+    /// After `Unknown` the change may have happened. After any other error it has not.
     pub async fn change_member(
         &self,
         id: ShardId,
@@ -530,8 +544,12 @@ impl RaftNode {
     }
 
     /// Drains or undrains this node. A drained node transfers all its leaderships and takes no new
-    /// ones, even after a restart. An undrained node takes back the shards that prefer it as their
-    /// leader. After an error nothing has changed.
+    /// ones, even after a restart. It keeps a leadership for which it finds no successor, and tries
+    /// again later. An undrained node takes back the shards that prefer it as their leader.
+    ///
+    /// # Errors
+    /// Fails if the change cannot be stored durably. The running replicas are then unchanged, but
+    /// the next start may see either state, so repeat the call.
     pub async fn drain(&self, is_drained: bool) -> Result<(), io::Error> {
         let was_drained = self.is_drained();
         if is_drained {
@@ -558,6 +576,9 @@ impl RaftNode {
     /// Exports a shard for a backup. If `at` is given, the shard must be at that index, and the
     /// first part of the export confirms this. `known_chunks` lists the ids of the
     /// chunks that the receiver already has. Their bytes are not sent.
+    ///
+    /// # Errors
+    /// `NotOpen` if this node has no replica of the shard. All later errors arrive in the stream.
     pub fn export(
         &self,
         id: ShardId,
@@ -574,12 +595,20 @@ impl RaftNode {
 
     /// Pauses the writes of a shard that this node leads, until [`Self::resume_writes`] or for
     /// `at_most`. Returns the shard's last index.
+    ///
+    /// # Errors
+    /// `Busy` if the entries in flight do not finish within `at_most`. `Read` or `NoMajority` if no
+    /// majority confirms this node's leadership. Writes are not paused then.
     pub async fn pause_writes(&self, id: ShardId, at_most: Duration) -> Result<u64, ShardError> {
         self.shards.find(id)?.pause_writes(at_most).await
     }
 
     /// Ends a write pause, and returns the shard's last index before that. The pause was
     /// uninterrupted only if this is the index that [`Self::pause_writes`] returned.
+    ///
+    /// # Errors
+    /// `Read` or `NoMajority` if no majority confirms this node's leadership. The pause ends
+    /// anyway.
     pub async fn resume_writes(&self, id: ShardId) -> Result<u64, ShardError> {
         self.shards.find(id)?.resume_writes().await
     }
@@ -614,6 +643,10 @@ impl RaftNode {
 
     /// Flushes the rows of a shard and purges its log, except for the newest `kept_entries`. This
     /// also happens automatically. A follower that needs older entries gets a snapshot.
+    ///
+    /// # Errors
+    /// `FlushTimeout` if the rows are not flushed within a minute, and `Raft` if the replica has
+    /// stopped.
     pub async fn flush(&self, id: ShardId, kept_entries: u64) -> Result<(), ShardError> {
         self.shards.find(id)?.flush(kept_entries).await
     }

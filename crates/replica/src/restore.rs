@@ -5,8 +5,9 @@
 //! cluster. If this second, short step is interrupted, the next start undoes it, and loads the installed
 //! shards again.
 //!
-//! The shards are placed anew. No node can ask the others yet, so each plans with the zones that the
-//! backup records for their ids, and all get the same plan.
+//! The shards are assigned to the nodes from scratch. The nodes cannot talk to each other yet, so
+//! each one computes the placement from the zones that the backup records for the node ids. They
+//! all get the same result.
 //!
 //! All shards of a backup were exported at one instant, so the records that they send to each other
 //! through their outboxes are neither lost nor duplicated. A shard that the backup has only from an
@@ -78,7 +79,8 @@ pub struct ShardBackup {
     pub bytes: u64,
     /// The hooks of its state machine.
     pub machine: RestoreHooks,
-    /// Begins to read its files, without this many of the first pieces.
+    /// Begins to read its files. The argument is the number of pieces to skip, because they are
+    /// loaded already.
     pub files: Box<dyn Fn(u64) -> FilePieces + Send + Sync>,
 }
 
@@ -103,6 +105,9 @@ struct RestoreTarget<'a> {
 
 impl RaftNode {
     /// The shards that have data on this node.
+    ///
+    /// # Errors
+    /// Fails if the data directory cannot be listed.
     pub fn stored_shards(&self) -> io::Result<BTreeSet<ShardId>> {
         shards_in(&self.config.data_dir)
     }
@@ -117,6 +122,9 @@ impl RaftNode {
 
     /// The id of the backup that was restored, a space, and the time of that in milliseconds since the Unix
     /// epoch. `None` if this node was not restored.
+    ///
+    /// # Errors
+    /// Fails if the file `RESTORED` is damaged or cannot be read.
     pub fn restoration(&self) -> io::Result<Option<String>> {
         read_file(&self.config.data_dir.join(RESTORED))
     }
@@ -126,6 +134,11 @@ impl RaftNode {
     /// before any shard is added. Blocks.
     ///
     /// If a file is damaged or cannot be read, the node stays blank.
+    ///
+    /// # Errors
+    /// `Backup` if the backup lacks a shard, `Restore` if a shard cannot be loaded or installed,
+    /// and `DataDir` if the data directory cannot be written. The node must not serve after an
+    /// error.
     pub async fn restore(
         &self,
         backup_id: &str,
@@ -184,7 +197,8 @@ impl RaftNode {
         ClusterId::first(u64::from_be_bytes(bytes))
     }
 
-    /// Stages the directory, places the shards that it lists, and stages those of this node.
+    /// Loads the directory into the staging folder, assigns the shards that it lists to the nodes,
+    /// and then loads the shards of this node.
     async fn stage_own<'a>(
         &self,
         backup_id: &str,
@@ -291,7 +305,8 @@ async fn load(shard: &ShardBackup, mut staged: StagedSnapshot) -> Result<PathBuf
 /// Verifies the files of one shard of a backup against the checksums that were made when the node wrote
 /// them. `scratch` is an empty directory for a few small files.
 ///
-/// Errors: `InvalidData` for damage, and those of `pieces`.
+/// # Errors
+/// `InvalidData` if the backup is damaged. Errors of `pieces` and of `scratch` are passed on.
 pub async fn verify_backup_files(mut pieces: FilePieces, scratch: PathBuf) -> io::Result<()> {
     let mut check = StreamCheck::new(scratch);
     while let Some((name, bytes)) = pieces.next().await.transpose()? {
@@ -302,6 +317,10 @@ pub async fn verify_backup_files(mut pieces: FilePieces, scratch: PathBuf) -> io
 
 /// The rows and bodies of one shard of a backup, without a node. They are kept in the empty directory
 /// `scratch`, which the caller deletes afterwards. Blocks.
+///
+/// # Errors
+/// `Restore` if the backup is damaged or cannot be read, and `DataDir` if `scratch` cannot be
+/// written.
 pub async fn open_backup_rows(
     shard: &ShardBackup,
     scratch: &Path,
@@ -336,7 +355,7 @@ async fn install(
 
     rows.install(snapshot).map_err(failure_of(id))?;
     let index = rows.position().map_err(failure_of(id))?.applied.map_or(0, |id| id.index);
-    // The new cluster begins its terms anew.
+    // The Raft terms of the new cluster start at 0.
     let last_applied: LogId = RaftLogId::new(LeaderId { term: 0, node_id: 0 }, index);
 
     let mut changes = Rows::default();

@@ -168,7 +168,8 @@ impl VolumeSpace {
         LogSizes {
             kept: usual.min(room_without_slack).max(least),
             relocate_above: usual_with_slack.min(room).max(least + slack),
-            // Without room it equals `kept`: a slow member cannot keep what a relocation has freed.
+            // On a full volume this equals `kept`, so that a slow member cannot hold on to the
+            // space that a relocation has freed.
             limit: (usual * MAX_LOG_RETENTION_FACTOR).min(room_without_slack).max(least),
             min_unrelocated: if fits_at_once {
                 0

@@ -44,7 +44,7 @@ pub fn parse_zone(text: &str) -> Result<String, InvalidZone> {
     Ok(text.to_owned())
 }
 
-/// The first `count` units of a cluster with these nodes.
+/// Chooses the members of the first `count` units of a new cluster.
 pub(crate) fn place_units(nodes: &mut [Candidate<u64>], count: u32, replicas: usize) -> Vec<Unit> {
     (0..count).map(|_| Unit { first_members: place_unit(nodes, replicas) }).collect()
 }
@@ -52,6 +52,9 @@ pub(crate) fn place_units(nodes: &mut [Candidate<u64>], count: u32, replicas: us
 impl RaftNode {
     /// Opens the directory, before any other shard. A new cluster gets `initial_units` units with
     /// `replicas` replicas each. Later both are ignored.
+    ///
+    /// # Errors
+    /// `RestoreIncomplete` if a restore was interrupted, and the errors of [`Self::add_shard`].
     pub async fn open_directory<D: Machine>(
         self: &Arc<Self>,
         initial_units: u32,
@@ -86,6 +89,10 @@ impl RaftNode {
     }
 
     /// As [`Self::shard_count`], with a linearizable read.
+    ///
+    /// # Errors
+    /// `Read` if the directory is halted or its leader does not answer within three seconds, and
+    /// `NotOpen` before it is opened.
     pub async fn current_shard_count(&self) -> Result<u32, ShardError> {
         let directory = self.shards.find(ShardId::DIRECTORY)?;
         Ok(directory.current_topology(TIMEOUT).await?.shard_count())

@@ -37,6 +37,9 @@ impl RaftNode {
     /// Keeps this node's replicas of the shards that `is_of_machine` selects. Call it after
     /// [`Self::open_directory`]. It returns when the stored replicas are open, and does not wait for
     /// the cluster to form.
+    ///
+    /// # Errors
+    /// Fails as [`Self::add_shard`] does if one of the stored replicas does not open.
     pub async fn host_shards<M: Machine>(
         self: &Arc<Self>,
         is_of_machine: fn(ShardId) -> bool,
@@ -74,7 +77,8 @@ impl RaftNode {
         Ok(replicas)
     }
 
-    /// Whether this node must open a shard without being called by its leader.
+    /// Whether this node must open a shard by itself, without waiting for entries from the leader:
+    /// it has entries of the shard, or it is one of the first members and has never voted.
     pub(super) fn is_due(&self, id: ShardId) -> bool {
         // The damage of a log is reported when the shard is opened.
         let Ok(log) = self.log.start(id) else { return true };
@@ -151,7 +155,8 @@ impl<M: Machine> ReplicaHost<M> {
         }
     }
 
-    /// The life of one replica. Returns its shard, or `None` if the node stops.
+    /// Opens a replica, publishes it, and deletes it once this node is removed from the shard.
+    /// Returns the shard's id, or `None` if the node stops.
     async fn host(self: Arc<Self>, id: ShardId, opened: Option<RaftGroup<M>>) -> Option<ShardId> {
         let shard = match opened {
             Some(shard) => shard,

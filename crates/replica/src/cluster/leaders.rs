@@ -108,7 +108,8 @@ impl Shards {
             let had_failed = state.has_failed;
             tercet_runtime::spawn(async move {
                 shards.look_up(id, &remote).await;
-                // This may be the last check for a long time, so calls must not rely on its failure.
+                // The next lookup may be far in the future. If this one has failed, calls must not
+                // take that for a shard without a leader.
                 remote.state.lock().has_failed &= had_failed;
             });
         }
@@ -379,6 +380,10 @@ impl RaftNode {
 
     /// Opens a client session in any shard, for the caller `owner`. A session deduplicates retried
     /// requests. Returns its id for [`RequestId`]. `deadline` includes the wait for a leader.
+    ///
+    /// # Errors
+    /// After `Unknown` a session may have been opened that nobody will use. The call can be
+    /// repeated.
     pub async fn open_session(
         &self,
         shard: ShardId,
@@ -397,8 +402,8 @@ impl RaftNode {
         self.shards.find_leader(id, None).await.ok_or(ShardError::NoLeader)
     }
 
-    /// As [`Self::find_leader`], for a redirect. This node would not learn that it was wrong, so a
-    /// leader that is not recent is looked up again.
+    /// As [`Self::find_leader`], for redirecting a client. This node would not learn of a redirect
+    /// to the wrong node, so it looks the leader up again unless the last lookup is recent.
     pub async fn find_current_leader(&self, id: ShardId) -> Result<Leader, ShardError> {
         let since = Instant::now().checked_sub(CURRENT_FOR);
         self.shards.find_leader(id, since).await.ok_or(ShardError::NoLeader)

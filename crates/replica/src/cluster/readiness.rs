@@ -29,9 +29,10 @@ enum Lookups {
 }
 
 impl RaftNode {
-    /// Call this before [`Self::not_ready_reasons`], unless that is polled. A node that votes in no
-    /// working shard must ask others for the leaders. It would otherwise fail its first check, and
-    /// pass later ones on what it has learnt long ago.
+    /// Waits briefly until this node has looked up the leaders of other shards. Call this before
+    /// [`Self::not_ready_reasons`], unless that is polled. A node that votes in no working shard
+    /// must ask other nodes for the leaders. Without the wait it would fail its first check, and
+    /// pass later ones on outdated results.
     pub async fn wait_for_lookups(&self) {
         let began = Instant::now();
         while !self.can_serve_any_unit(&self.status(), Lookups::Recent)

@@ -37,6 +37,10 @@ pub enum EmptyShard {
 
 impl RaftNode {
     /// Refuses all messages of these nodes, for ever. Each of them stops when it learns of that.
+    ///
+    /// # Errors
+    /// `Invalid` if the nodes include this one, or are too many. `Unknown` if the decision cannot
+    /// be stored; it then holds until the next restart, or longer.
     pub fn give_up_nodes(&self, nodes: &BTreeSet<u64>) -> Result<(), MemberError> {
         if nodes.contains(&self.node()) {
             return Err(MemberError::Invalid(format!("node {} is running", self.node())));
@@ -57,6 +61,11 @@ impl RaftNode {
 
     /// Makes this node the only voter of a shard whose majority was among the `lost` nodes. Every
     /// other node must have given them up, and none may have a more recent log of the shard.
+    ///
+    /// # Errors
+    /// `Invalid` if this node has no usable data of the shard, or if the remaining voters are a
+    /// majority. In the second case this node has given up the `lost` nodes anyway. After `Unknown`
+    /// the shard may have been recovered.
     pub async fn recover_shard(
         &self,
         id: ShardId,
@@ -150,16 +159,25 @@ impl RaftNode {
     }
 
     /// Makes a recovered shard accept commands again. Any node can do this.
+    ///
+    /// # Errors
+    /// After `Unknown` the shard may have been unlocked. The call can be repeated.
     pub async fn unlock(&self, id: ShardId) -> Result<(), ProposeError> {
         self.propose_system(id, SystemCommand::Unlock {}).await
     }
 
     /// Activates a restored shard; users know this as `tercet cluster release`. Any node can do this.
+    ///
+    /// # Errors
+    /// After `Unknown` the shard may have been activated. The call can be repeated.
     pub async fn activate(&self, id: ShardId) -> Result<(), ProposeError> {
         self.propose_system(id, SystemCommand::Activate {}).await
     }
 
     /// What [`Self::activate`] would let happen, according to this node's replica.
+    ///
+    /// # Errors
+    /// Fails if this node has no replica of the shard, or cannot read it.
     pub fn describe_activation(&self, id: ShardId) -> Result<Vec<String>, ShardError> {
         self.shards.find(id)?.describe_activation()
     }

@@ -7,7 +7,7 @@ use crate::cluster_clock::{ClockReport, are_far_apart};
 use crate::node::RaftNode;
 use crate::shard::exchange_clocks;
 
-/// The system clocks do not show what the time is. Nothing has changed.
+/// No majority of the nodes agrees on the time. Nothing has changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "only {agreeing} of the {nodes} nodes answer and have the same time on their system clocks; \

@@ -202,7 +202,8 @@ impl Watched {
 
         self.is_probing = true;
         self.probed_at = Some(Instant::now());
-        // Otherwise the nodes would ask each other about a dead one for ever.
+        // A probe that only another node has asked for uses no further relay. Otherwise the nodes
+        // would keep asking each other about a dead one for ever.
         let is_used = is_recent(self.used_at, FORGET_AFTER);
         Some(if is_used { FurtherRelay::Allowed } else { FurtherRelay::Forbidden })
     }

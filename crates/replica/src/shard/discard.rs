@@ -37,7 +37,8 @@ pub(super) fn room_without_rows<M: Machine>(shard: &RaftGroup<M>) -> u64 {
     let space = shard.0.state.metadata.volume.space();
     let log = &shard.0.log;
 
-    // The entries that are not applied stay, and with them all later segments.
+    // Entries that are not applied yet cannot be purged. Segments are deleted oldest first, so all
+    // later segments stay too.
     let applied = *shard.0.state.applied_index.borrow();
     let mut kept_bytes = rows.live_log_bytes().saturating_sub(own.live_log_bytes);
     while kept_bytes < log.shared_bytes()
@@ -60,7 +61,8 @@ pub(super) fn would_help<M: Machine>(shard: &RaftGroup<M>, snapshot_bytes: u64) 
     if state.position.lock().membership.nodes().count() < 2 {
         return false;
     }
-    // This build may be unable to load the snapshot too.
+    // A replica that halted on a panic or on an entry of a newer release may be unable to load the
+    // snapshot, so it keeps its rows.
     if shard.is_halted() && !shard.is_damaged() {
         return false;
     }
@@ -97,7 +99,7 @@ pub(super) async fn verify_other_copies<M: Machine>(
     });
     let verified = join_all(verifications).await.into_iter().flatten().collect();
 
-    // The first one to answer may have died since.
+    // A peer that finished early may have died while the others were still verifying.
     check_majority(&members, &with_entry(shard, verified, applied).await)
 }
 
@@ -124,7 +126,7 @@ async fn verify_peer_copy<M: Machine>(
     }
 }
 
-/// Those of the peers that answer now, know of no damage, and have applied the entry `index`.
+/// Returns the peers that answer now, know of no damage, and have applied the entry `index`.
 async fn with_entry<'a, M: Machine>(
     shard: &RaftGroup<M>,
     peers: Vec<(u64, &'a str)>,

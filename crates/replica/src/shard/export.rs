@@ -99,6 +99,9 @@ impl<M: Machine> RaftGroup<M> {
 
     /// The applied index, and a hash of all rows that is equal on all replicas at that index.
     /// Blocks the caller, but not the apply loop.
+    ///
+    /// # Errors
+    /// `Store` if the rows are damaged or cannot be read.
     pub fn state_hash(&self) -> Result<(u64, Bytes), ShardError> {
         self.hash_current_rows(|_| Ok(()))
     }

@@ -140,8 +140,11 @@ impl<M: Machine> RaftGroup<M> {
         ask_leader(self, &mut request, &mut Retries::within(deadline)).await
     }
 
-    /// Waits until this replica has applied the entry at `index`. Fails once it is closed, as after
-    /// its removal from the shard.
+    /// Waits until this replica has applied the entry at `index`. A halted replica may never get
+    /// there, so callers need a timeout.
+    ///
+    /// # Errors
+    /// `Stopped` once the replica is closed, for example after its removal from the shard.
     pub async fn wait_applied(&self, index: u64) -> Result<(), ReadError> {
         let mut applied = self.applied_index();
         tokio::select! {

@@ -30,8 +30,8 @@ use crate::state::SnapshotData;
 
 /// The pause between two attempts to transfer the leadership or to get a snapshot.
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(5);
-/// The same for a damaged replica, at first and at most. Each attempt costs the leader a checkpoint, so
-/// the pause is half of the time that the replica has been halted.
+/// The shortest and the longest such pause for a damaged replica. Each attempt costs the leader a
+/// checkpoint, so the pause grows: it is half of the time for which the replica has been halted.
 const MIN_REPAIR_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_REPAIR_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a request for a snapshot may take.
@@ -106,7 +106,7 @@ async fn transfer_halted_leadership<M: Machine>(shard: &RaftGroup<M>, halted: &H
         hello_members(shard).await.into_iter().filter_map(|(node, hello)| Some((hello?, node)));
     let candidates = candidates.filter(|(hello, node)| {
         voters.contains(node)
-// A damaged member declines the leadership, and would be no better than this one.
+            // A damaged member declines the leadership, and would be no better than this one.
             && !(is_damaged && hello.declines_leadership)
             && (hello.applied >= index.0 || hello.max_feature_level > max_feature_level)
     });

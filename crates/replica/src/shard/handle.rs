@@ -182,6 +182,9 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// The second half of [`Self::propose`]: waits until the command is applied.
+    ///
+    /// # Errors
+    /// After `Unknown` the command may have been applied. After any other error it was not.
     pub async fn wait_for_reply(
         &self,
         pending: PendingReply,
@@ -376,7 +379,8 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// The reply that this replica has stored for an earlier attempt of the request. Returns `None`
-    /// if the request is new, or so old that its reply is no longer stored.
+    /// if the request is new, if it is so old that its reply is no longer stored, or if the reply
+    /// cannot be read. So `None` does not prove that the request was never applied.
     pub fn cached_reply(&self, request: RequestId) -> Option<M::Reply> {
         let reply = self.with_host(|host, rows| host.cached_reply(request, rows)).ok().flatten()?;
         M::Reply::from_bytes(&reply).ok()
@@ -406,6 +410,10 @@ impl<M: Machine> RaftGroup<M> {
 
     /// As [`Self::read_stale`], for long scans. It reads a snapshot of the rows, so later entries
     /// are applied meanwhile. Blocks the calling thread.
+    ///
+    /// # Errors
+    /// `Stopped` if the replica is halted or its rows cannot be read, and `NotLeader` on a
+    /// non-member.
     pub fn scan<T>(
         &self,
         scan: impl FnOnce(&dyn RowSource, TimestampMs) -> T,
@@ -462,6 +470,9 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// A cheaper [`Self::read_stale`] for lookups that need neither the rows nor the time.
+    ///
+    /// # Errors
+    /// `Stopped` if the replica is halted, and `NotLeader` on a non-member.
     pub fn with_machine<T>(&self, read: impl FnOnce(&M) -> T) -> Result<T, ReadError> {
         self.check_readable()?;
         Ok(read(self.0.state.read_host().machine()))
@@ -573,6 +584,9 @@ impl<M: Machine> RaftGroup<M> {
 
     /// The next records of an outbox stream that leaves the cluster ([`ShardId::OUTSIDE`]). The
     /// process delivers such records itself.
+    ///
+    /// # Errors
+    /// Fails if the rows with the records cannot be read.
     pub fn outside_records(
         &self,
         stream: OutboxStream,
@@ -581,7 +595,7 @@ impl<M: Machine> RaftGroup<M> {
         self.with_host(|host, rows| host.outbox_records(target, MAX_OUTBOX_DELIVERY_BYTES, rows))
     }
 
-    /// As [`Self::read_stale`], with the host.
+    /// As [`Self::read_stale`], but `read` gets the host, and it also runs on a halted replica.
     pub(super) fn with_host<T>(&self, read: impl Fn(&Host<M>, &dyn RowSource) -> T) -> T {
         self.0.state.read(read)
     }

@@ -14,9 +14,11 @@
 //! A leader that cannot commit, because no route to a majority works, stops sending heartbeats. They
 //! may still reach some voters, and would keep them from electing another leader.
 //!
-//! If instead a majority cannot reach the leader, as behind a firewall, they cannot even tell it so. They
-//! ignore its heartbeats and entries, and then elect another. They do the same if their links to it are
-//! unstable while those between them are not, or if it reports that their answers do not reach it in time.
+//! The opposite fault is a majority that hears the leader but cannot reach it, for example behind a
+//! firewall. These followers cannot tell the leader about it. So they ignore its heartbeats and
+//! entries, and then elect another one. They do the same if their links to the leader are unstable
+//! while the links between them are not, or if the leader reports that their answers arrive too
+//! late.
 //!
 //! Invariant: nothing here waits for the disk. Raft itself may: it then sends no heartbeats, and
 //! the followers elect another leader.
@@ -59,7 +61,7 @@ pub struct ReplicaHealth {
     pub can_serve: bool,
     /// An entry was committed seconds ago, and this replica has not applied it.
     pub is_behind: bool,
-    /// Entries have waited for seconds, and none was applied.
+    /// Entries have been waiting for seconds to be committed or applied, and none was applied.
     pub is_stalled: bool,
     /// The replica is sick, and another voter is healthier.
     pub has_healthier_peer: bool,
@@ -432,7 +434,8 @@ fn observe_progress(state: &HealthState, status: &ShardStatus, has_working_leade
         findings.served_up_to = applied;
     }
 
-    // The wait for the first leader is no outage, so that this leader counts at once.
+    // Waiting for the first leader after a start is not an outage. Otherwise that leader would have
+    // to prove itself first, as above.
     let is_unserved = !is_served && (findings.has_served || !status.health.is_cut_off);
     findings.unserved.observe(0, is_unserved);
 }
@@ -467,7 +470,8 @@ async fn step_down_if_needed<M: Machine>(
 
     let leaderless_for = {
         let mut findings = state.findings.lock();
-        // Equal disks fill together, but one may stay just above its reserve.
+        // Disks of the same size fill up together, but one of them may stay just above its reserve.
+        // So a nearly full disk counts as worse only if a majority is healthier.
         findings.has_healthier_peer =
             is_majority_healthier || (own != DiskHealth::NearlyFull && !healthier.is_empty());
         // The others may be unable to elect a leader, for example because their logs are shorter.

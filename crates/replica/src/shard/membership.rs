@@ -57,8 +57,9 @@ pub enum MemberChange {
         /// Its id.
         node: u64,
     },
-    /// Removes a member that has lost its data, before it has a successor, which needs its address. Two
-    /// voters may be left. Each write needed both of them before, too.
+    /// Removes a member that has lost its data, so that its replacement can be added under the same
+    /// address. This may leave only two voters. Availability does not suffer from that, because
+    /// each write already needed both of them.
     RemoveLost {
         /// Its id.
         node: u64,
@@ -77,7 +78,8 @@ impl MemberChange {
     }
 }
 
-/// Why a membership change failed. Except after `Unknown`, nothing has changed.
+/// Why a membership change failed. After `Unknown` the requested change may have happened. After
+/// any other error it has not.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {
     /// Another node leads.

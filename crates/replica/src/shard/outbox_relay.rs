@@ -264,6 +264,9 @@ pub struct OutboxStreamStatus {
 impl<M: Machine> RaftGroup<M> {
     /// Deletes the records up to and including `upto` of a stream that leaves the cluster
     /// ([`ShardId::OUTSIDE`]). The process calls this after it has delivered them.
+    ///
+    /// # Errors
+    /// Fails as [`Self::propose`] does. Records that were not deleted are delivered again.
     pub async fn acknowledge_outside(
         &self,
         stream: OutboxStream,
@@ -273,8 +276,9 @@ impl<M: Machine> RaftGroup<M> {
             .await
     }
 
-    /// An acknowledgement is cheaper if it waits to share a log entry with later commands. But the
-    /// round does not end until it is applied, so `urgency` is used only if nothing else waits for the round.
+    /// Deletes the delivered records up to `upto` from the outbox. This is cheaper if the command
+    /// waits to share a log entry with later ones. But the round does not end until it is applied,
+    /// so `urgency` is used only if no other records wait for the next round.
     async fn acknowledge(
         &self,
         target: Destination,

@@ -65,7 +65,8 @@ pub(crate) async fn membership_of(
     MembershipInfo::from_bytes(&body.await.ok()?).ok()
 }
 
-/// Whether the node at `address` answers that it has no replica of the shard.
+/// Whether the node at `address` answers that it has no open replica of the shard. A node that is
+/// still starting gives the same answer.
 pub(crate) async fn lacks_replica(
     transport: &dyn Transport,
     shard: ShardId,

@@ -24,7 +24,8 @@ use crate::raft_types::{Config, Entry, LogId, Payload, Vote};
 
 /// No node has this id.
 const NO_NODE: u64 = 0;
-/// More elections than the other members can have had without this one.
+/// A recovery raises the term by this much. That is more elections than the other members can have
+/// had without this replica.
 const SKIPPED_TERMS: u64 = 1_000_000;
 
 /// What a node knows about a recovery.
@@ -38,7 +39,8 @@ pub(crate) struct RecoveryPlan {
     pub shard_count: u32,
 }
 
-/// Fails if the voters that are not gone are a majority. A repeated call skips ids once more.
+/// Fails if the voters that are not gone are a majority. A repeated call is safe, but makes the
+/// state machine skip another range of ids.
 pub(super) async fn recover<M: Machine>(
     shard: &RaftGroup<M>,
     plan: RecoveryPlan,
@@ -63,7 +65,8 @@ pub(super) async fn recover<M: Machine>(
     let membership = Membership::new(vec![voters], nodes);
     let membership = membership.map_err(|error| MemberError::Invalid(error.to_string()))?;
 
-    // The time is above the terms of an earlier recovery, of which an empty replica knows nothing.
+    // An empty replica does not know the terms of an earlier recovery. The current time in seconds
+    // is used as a lower bound, so that a later recovery gets a higher term.
     let now_s = shard.0.clock.cluster_clock().now_ms() / 1_000;
     let term = former_term.max(now_s).saturating_add(SKIPPED_TERMS);
     let last = shard.0.log.state().last;
@@ -75,7 +78,8 @@ pub(super) async fn recover<M: Machine>(
     let mut commands = EntryWriter::default();
     let recovered = SystemCommand::Recovered { shard_count: plan.shard_count };
     commands.push(RequestId::NONE, &Command::System(recovered));
-    // Only a leader that has compared its clock gives an entry a time.
+    // The entry has no timestamp. Only a leader that has compared its clock with the others may set
+    // one.
     let commands = Payload::new(commands.finish(TimestampMs(0), 0));
 
     let request = AppendEntriesRequest {

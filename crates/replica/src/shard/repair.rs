@@ -60,8 +60,9 @@ fn is_only_copy<M: Machine>(shard: &RaftGroup<M>) -> bool {
     status.voters == [shard.0.node] && others.all(|member| member.matched.unwrap_or(0) == 0)
 }
 
-/// Halts a replica with latent damage, so that it gets a copy, if another voter knows of no damage and has
-/// applied the entry `index`. Each replica records its damage before it asks, so the last one keeps serving.
+/// Halts a replica with latent damage, so that it asks for a snapshot. It does so only if another
+/// voter knows of no damage and has applied the entry `index`. Each replica records its own damage
+/// before it asks the others, so if all are damaged, the last one to notice keeps serving.
 async fn halt_if_another_is_intact<M: Machine>(shard: &RaftGroup<M>, index: u64) {
     let voters = shard.status().voters;
     for (node, hello) in hello_members(shard).await {

@@ -127,7 +127,8 @@ impl Retention {
             // If the flush is not done yet, the next call purges.
             let _ = shard.0.raft.trigger().purge_log(status.applied).await;
         } else if has_grown && shard.0.state.metadata.volume.space().is_running_out() {
-            // It cannot purge its new entries, and they would take the space of the other shards.
+            // A damaged replica cannot purge its new entries, so they would take the space that the
+            // other shards need.
             self.has_stopped = true;
             stop(shard, "the rows are damaged, and the disk has no room for a copy").await;
         }

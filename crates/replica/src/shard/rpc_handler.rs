@@ -142,8 +142,9 @@ impl<M: Machine> RpcHandler<M> {
         }
     }
 
-    /// A body for a peer that repairs its copy. Returns `None` if this replica lacks it, or if it is
-    /// damaged here too. A peer stops if all members say so, so any other failure is an error.
+    /// Reads a body for a peer that repairs its copy. Returns `None` if this replica lacks it, or
+    /// if it is damaged here too. The peer stops if all members give that answer, so any other
+    /// failure is returned as an error.
     fn intact_body(&self, body: BodyRef) -> Result<Option<Bytes>, ShardError> {
         self.shard.check_intact()?;
 
@@ -276,7 +277,8 @@ impl<M: Machine> RpcHandler<M> {
 
     /// Verifies this replica's copy for a peer that wants to discard its own.
     async fn vouch_for_copy(&self) -> Result<Bytes, ShardError> {
-        // With the permit, two replicas cannot each rely on the other.
+        // A replica holds the permit while it tries to discard its own rows. So two replicas cannot
+        // both discard theirs, each relying on the other's copy.
         let permit = self.discard_permit.try_acquire();
         let _permit = permit
             .map_err(|_| ShardError::Snapshot("this replica is busy with another discard"))?;

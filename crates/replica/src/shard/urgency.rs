@@ -7,8 +7,8 @@ pub enum Urgency {
     Awaited,
     /// No caller waits for it. It waits for up to `BACKGROUND_LINGER`.
     Background,
-    /// Not even other work waits for it. It waits for up to `DEFERRED_LINGER`, so that it mostly
-    /// joins an entry that is written anyway.
+    /// Neither a caller nor other background work waits for it. It waits for up to
+    /// `DEFERRED_LINGER`, so that it mostly joins an entry that is written anyway.
     Deferred,
 }
 tercet_machine::layout!(enum Urgency { 0 => Awaited, 1 => Background, 2 => Deferred });

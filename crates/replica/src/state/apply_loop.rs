@@ -258,7 +258,8 @@ impl RaftSnapshotBuilder<Config> for RowSnapshotBuilder {
     }
 }
 
-/// What Raft gets while the rows are damaged. An error would stop it, and the process.
+/// The empty snapshot that Raft gets while the rows are damaged. An error would stop Raft, and with
+/// it the process.
 fn unavailable(meta: SnapshotMeta) -> Snapshot<SnapshotData> {
     Snapshot { meta, snapshot: SnapshotData::unavailable() }
 }

@@ -34,7 +34,7 @@ pub(super) fn compact_dead(db: &DB, space: VolumeSpace) -> Result<bool, StoreFai
         return Ok(false);
     }
 
-    // A relocation may use its room at the same time.
+    // Only half of the room is used, because a relocation may be copying bodies at the same time.
     let room = space.copy_room() / 2;
     let affordable = (room as f64 / blob_bytes.max(1) as f64).min(1.0);
     let divisor = if space.is_short() { DEAD_DIVISOR } else { RELAXED_DEAD_DIVISOR };

@@ -76,7 +76,7 @@ impl Damage {
         self.halting.lock().clone()
     }
 
-    /// Latent damage ends when its file is deleted.
+    /// Describes the first damaged file that still exists. Damage ends when its file is deleted.
     pub(super) fn latent(&self) -> Option<String> {
         let mut latent = self.latent.lock();
         latent.retain(|path, _| path.exists());
@@ -96,8 +96,9 @@ impl Damage {
         }
     }
 
-    /// RocksDB refuses all writes once a compaction has met damage. Other failures, such as a full
-    /// disk, are not cured by a new copy.
+    /// Records a failed write as damage if it reports corruption. RocksDB refuses all writes once a
+    /// compaction has found a damaged file. Other failures, such as a full disk, would not be cured
+    /// by a new copy.
     pub(super) fn report_write(&self, failure: &StoreFailure) {
         if is_corruption(failure) {
             self.report_read(failure);

@@ -37,7 +37,7 @@ impl Quarantine {
         self.0.lock().iter().map(|(body, damaged)| (*body, damaged.reason.clone())).collect()
     }
 
-    /// An error if there is too much damage to repair single bodies.
+    /// Describes the damage if there is too much of it to repair the bodies one by one.
     pub(super) fn overflow(&self) -> Option<String> {
         let bodies = self.0.lock();
         if bodies.len() <= MAX_QUARANTINED_BODIES {

@@ -20,8 +20,9 @@ use super::bodies::BODIES_FILE;
 use super::file_checksums::{self, StoredFile};
 use crate::limits::BACKUP_CHUNK_BYTES;
 
-/// A table or blob file never changes. It begins or ends with something random within so many bytes:
-/// the id of the session that wrote a table, or the nonce of a sealed body.
+/// The bytes at each end of a table or blob file that identify it for incremental backups. Such a
+/// file never changes, and has something random near its beginning or its end: the id of the
+/// session that wrote a table, or the nonce of a sealed body.
 const FINGERPRINT_BYTES: usize = 16 * 1024;
 
 /// A part of a file that backups share while it is unchanged.
