@@ -11,7 +11,8 @@ use tercet_proto::queue::v1::RequestId;
 /// - `Refused`, if the key pair is invalid or lacks the permission.
 /// - `NotApplied`, if the cluster had no leader, was overloaded or could not be reached until the
 ///   call timeout.
-/// - `Unknown`, if the call changes something and its reply was lost.
+/// - `Unknown`, if the call changes something and its reply was lost. Changes of schedules and of
+///   messages by their ids have no request id, so they also stay unknown if their retry is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The cluster rejected the call permanently. Nothing changed, and a repeat would be rejected

@@ -248,7 +248,17 @@ impl<'a> RetryLoop<'a> {
 
     /// Finds the shard, assigns a request id, and chooses the node for the next attempt.
     async fn prepare_attempt(&mut self) -> Result<(Option<u32>, Arc<Node>), Error> {
-        let shard = self.find_shard().await?;
+        let shard = match self.find_shard().await {
+            Ok(shard) => shard,
+            // A failure to locate the queue says nothing about an earlier attempt.
+            Err(Error::NotApplied { reason } | Error::Refused { text: reason, .. })
+                if self.in_doubt =>
+            {
+                return Err(Error::Unknown { request: RequestId::default(), reason });
+            }
+            Err(error) => return Err(error),
+        };
+
         self.assign_request_id(shard).await?;
         Ok((shard, self.pick_node(shard).await?))
     }
@@ -360,8 +370,8 @@ impl<'a> RetryLoop<'a> {
         let hint = match outcome_of(status) {
             Outcome::Refused { number: QUEUE_MIGRATED } if self.target.name().is_some() => {
                 // The old shard confirms that no attempt under this id was applied. The call gets a
-                // new id in the new shard.
-                self.in_doubt = false;
+                // new id in the new shard. For a call without an id, the shard confirms nothing.
+                self.in_doubt = self.is_in_doubt_without_id();
                 self.request_id = None;
                 self.permit = None;
                 if let Some((kind, name)) = self.target.name() {
@@ -389,6 +399,10 @@ impl<'a> RetryLoop<'a> {
             Outcome::Refused { number }
                 if self.in_doubt && (number >= API_REFUSALS || number == REQUEST_ID_REUSED) =>
             {
+                return Err(self.give_up_error());
+            }
+            // The earlier attempt may even be the cause: a second deletion finds nothing to delete.
+            Outcome::Refused { .. } if self.is_in_doubt_without_id() => {
                 return Err(self.give_up_error());
             }
             Outcome::Refused { number } => {
@@ -421,8 +435,8 @@ impl<'a> RetryLoop<'a> {
         }
 
         // A redirect to another shard is not followed while an earlier attempt may have been
-        // applied, because only the shard of the request id has stored its outcome.
-        if is_redirected && !self.in_doubt {
+        // applied under a request id, because only the shard of that id has stored the outcome.
+        if is_redirected && (!self.in_doubt || self.is_in_doubt_without_id()) {
             self.follow_shard_redirect(hint.shard);
         } else if let Some(shard) = shard
             && !self.state.cluster.record_failure(shard, node, hint.leader.as_deref())
@@ -468,6 +482,12 @@ impl<'a> RetryLoop<'a> {
         }
 
         (self.reply_time(began) * REPLY_TIME_FACTOR).min(MAX_REPLY_TIME)
+    }
+
+    /// Whether an earlier attempt may have been applied, and no shard has stored its reply. Only a
+    /// success can resolve such a call.
+    fn is_in_doubt_without_id(&self) -> bool {
+        self.in_doubt && self.call.session().is_none()
     }
 
     /// The error of a call that is not tried again.

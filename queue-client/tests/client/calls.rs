@@ -7,7 +7,7 @@ use std::time::Duration;
 use tercet_client::limits::{LEADER_SEARCH_INTERVAL, MAX_CALL_BYTES, SESSION_WINDOW};
 use tercet_client::{Client, ClientConfig, Error, MessageState, QueueAttributes, Receive, Release};
 use tercet_proto::outcome::{self, Hint, QUEUE_MIGRATED, REQUEST_TOO_OLD};
-use tercet_proto::queue::v1::RequestId;
+use tercet_proto::queue::v1::{ChangeMessagesRequest, RequestId};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -719,4 +719,54 @@ async fn a_send_without_a_request_id_is_not_repeated() {
     let sent = with_test_timeout(repeating.send("q", vec![message(1)])).await;
     assert_eq!(expect_unknown(sent.expect_err("the outcome is unknown")), RequestId::default());
     assert_eq!(node.calls("Send").len(), 0);
+}
+
+/// A write that has no request id.
+fn change_of(ids: &[&str]) -> ChangeMessagesRequest {
+    ChangeMessagesRequest {
+        queue: "q".to_owned(),
+        ids: ids.iter().map(|id| (*id).to_owned()).collect(),
+        ..ChangeMessagesRequest::default()
+    }
+}
+
+fn lost_reply() -> Scripted {
+    Scripted::Fail(outcome::unknown("the leader has changed", Hint::default()))
+}
+
+fn refusal(number: u16) -> Scripted {
+    Scripted::Fail(outcome::refused(Code::FailedPrecondition, number, "refused"))
+}
+
+#[tokio::test]
+async fn a_refusal_does_not_resolve_an_unknown_write_without_an_id() {
+    let missing = ("ChangeMessages", outcome::MESSAGE_MISSING);
+    let migrated = ("ChangeMessages", QUEUE_MIGRATED);
+    let deleted = ("Locate", outcome::NAME_UNKNOWN);
+    for refusals in [vec![missing], vec![migrated, missing], vec![migrated, deleted]] {
+        let node = Node::start();
+        let client = client(&[&node]);
+        node.script("ChangeMessages", refusal(outcome::MESSAGE_MISSING));
+        let first = with_test_timeout(client.change_messages(change_of(&["1"]))).await;
+        assert!(matches!(first, Err(Error::Refused { .. })), "{first:?}");
+
+        node.script("ChangeMessages", lost_reply());
+        for &(call, number) in &refusals {
+            node.script(call, refusal(number));
+        }
+        let second = with_test_timeout(client.change_messages(change_of(&["1"]))).await;
+        assert!(matches!(second, Err(Error::Unknown { .. })), "{refusals:?}: {second:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_unknown_write_without_an_id_follows_its_queue_to_another_shard() {
+    let node = Node::start();
+    let moved = outcome::not_applied("moved", Hint { shard: Some(2), ..Hint::default() });
+    node.script("ChangeMessages", lost_reply());
+    node.script("ChangeMessages", Scripted::Fail(moved));
+
+    let client = client(&[&node]);
+    with_test_timeout(client.change_messages(change_of(&["1"]))).await.expect("the retry succeeds");
+    assert_eq!(node.calls("Locate").len(), 2);
 }

@@ -1,6 +1,7 @@
 //! A fake node. It answers calls correctly unless a test has scripted another behaviour, so that
 //! failures occur exactly when a test needs them.
 
+mod history;
 mod service;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -21,6 +22,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::Status;
 use tonic::transport::Server;
 
+use history::History;
 use service::Fake;
 
 /// Timeout for everything that a test waits for.
@@ -115,11 +117,16 @@ impl Node {
             .build()
             .expect("start the runtime");
         let fake = Fake { state: Arc::clone(&self.state) };
+        let history = History { state: Arc::clone(&self.state) };
         runtime.spawn(async move {
             let listener = TcpListener::from_std(listener).expect("register the listener");
             let incoming = TcpListenerStream::new(listener);
             let service = QueueServer::new(fake).max_decoding_message_size(MAX_WIRE_BYTES);
-            Server::builder().add_service(service).serve_with_incoming(incoming).await
+            Server::builder()
+                .add_service(service)
+                .add_service(history)
+                .serve_with_incoming(incoming)
+                .await
         });
         self.runtime = Some(runtime);
     }

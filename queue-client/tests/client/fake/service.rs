@@ -181,7 +181,7 @@ impl NodeState {
 }
 
 impl Fake {
-    async fn record(
+    pub(super) async fn record(
         &self,
         call: &'static str,
         request: Option<RequestId>,
