@@ -122,7 +122,9 @@ impl Client {
     /// Deletes, retries or moves up to 128 messages by their ids. One result for each, in order.
     ///
     /// Errors: `Refused`, if the queue or the target of a move does not exist, or if the request is
-    /// invalid. Without `allow_all_refused`, also if no message was changed.
+    /// invalid. Without `allow_all_refused`, also if no message was changed. `Unknown`, if a reply
+    /// was lost and the retry was refused for any message, because the first attempt may have
+    /// changed it.
     pub async fn change_messages(
         &self,
         request: ChangeMessagesRequest,

@@ -36,6 +36,11 @@ pub(crate) trait RetryableRequest: Rpc {
     /// See [`RetryableCall::is_write`].
     const IS_WRITE: bool = Self::SESSION.is_some();
 
+    /// See [`RetryableCall::is_partly_refused`]. Only a write without a request id needs it.
+    fn is_partly_refused(_reply: &Self::Reply) -> bool {
+        false
+    }
+
     /// Sets the remaining long-poll time.
     fn set_wait(&mut self, _remaining: Duration) {}
 
@@ -65,6 +70,10 @@ impl<R: RetryableRequest> RetryableCall for PendingRequest<R> {
 
     fn is_write(&self) -> bool {
         R::IS_WRITE
+    }
+
+    fn is_partly_refused(&self) -> bool {
+        self.reply.as_ref().is_some_and(R::is_partly_refused)
     }
 
     fn set_request_id(&mut self, id: RequestId) {
@@ -143,6 +152,10 @@ impl RetryableRequest for PublishRequest {}
 
 impl RetryableRequest for ChangeMessagesRequest {
     const IS_WRITE: bool = true;
+
+    fn is_partly_refused(reply: &ChangeMessagesReply) -> bool {
+        reply.results.iter().any(|result| result.refusal != 0)
+    }
 }
 
 impl RetryableRequest for PutScheduleRequest {

@@ -54,6 +54,11 @@ pub(crate) trait RetryableCall: Send + Sync {
         false
     }
 
+    /// Whether the reply of the successful attempt refuses a part of the call.
+    fn is_partly_refused(&self) -> bool {
+        false
+    }
+
     /// Sets the request id. Every call with a [`Self::session`] implements it.
     fn set_request_id(&mut self, _id: RequestId) {}
 
@@ -193,6 +198,14 @@ impl<'a> RetryLoop<'a> {
                     timeouts.record_success(self.reply_time(began), &self.state.config);
                     if let Some(shard) = shard {
                         self.state.cluster.set_leader(shard, &node);
+                    }
+                    if self.is_in_doubt_without_id() && self.call.is_partly_refused() {
+                        let reason = "the retry was refused for some messages, which an earlier \
+                                      attempt may have changed";
+                        return Err(Error::Unknown {
+                            request: RequestId::default(),
+                            reason: reason.to_owned(),
+                        });
                     }
                     return Ok(());
                 }

@@ -770,3 +770,16 @@ async fn an_unknown_write_without_an_id_follows_its_queue_to_another_shard() {
     with_test_timeout(client.change_messages(change_of(&["1"]))).await.expect("the retry succeeds");
     assert_eq!(node.calls("Locate").len(), 2);
 }
+
+#[tokio::test]
+async fn a_message_that_is_refused_after_a_lost_reply_makes_the_change_unknown() {
+    let node = Node::start();
+    let client = client(&[&node]);
+    let request = change_of(&["1", "missing"]);
+    let results = with_test_timeout(client.change_messages(request.clone())).await.expect("change");
+    assert_eq!(results[1].refusal, u32::from(outcome::MESSAGE_MISSING));
+
+    node.script("ChangeMessages", lost_reply());
+    let retried = with_test_timeout(client.change_messages(request)).await;
+    assert!(matches!(retried, Err(Error::Unknown { .. })), "{retried:?}");
+}
