@@ -149,8 +149,8 @@ impl<'a> RetryLoop<'a> {
         target: CallTarget<'a>,
         options: CallOptions,
     ) -> Self {
-        // A call that needs no request id is repeated without one.
-        let request = if call.session().is_some() { options.repeated_id } else { None };
+        // A read needs no request id. If a write has had none, `find_shard` does not let it repeat.
+        let request = if call.is_write() { options.repeated_id } else { None };
         if let Some(request) = request {
             call.set_request_id(request);
         }

@@ -783,3 +783,12 @@ async fn a_message_that_is_refused_after_a_lost_reply_makes_the_change_unknown()
     let retried = with_test_timeout(client.change_messages(request)).await;
     assert!(matches!(retried, Err(Error::Unknown { .. })), "{retried:?}");
 }
+
+#[tokio::test]
+async fn a_write_that_never_has_a_request_id_is_not_repeated() {
+    let node = Node::start();
+    let repeating = client(&[&node]).repeating(RequestId::default());
+    let changed = with_test_timeout(repeating.change_messages(change_of(&["1"]))).await;
+    assert_eq!(expect_unknown(changed.expect_err("the outcome is unknown")), RequestId::default());
+    assert_eq!(node.calls("ChangeMessages").len(), 0);
+}
