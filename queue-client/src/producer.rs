@@ -90,7 +90,8 @@ impl Producer {
     #[must_use]
     pub fn new(client: &Client, queue: &str, config: ProducerConfig) -> Self {
         let (pending, messages) = mpsc::channel(MAX_PRODUCER_MESSAGES);
-        let send_slots = Arc::new(Semaphore::new(config.max_sends.max(1)));
+        let send_slots =
+            Arc::new(Semaphore::new(config.max_sends.clamp(1, Semaphore::MAX_PERMITS)));
         let queue: Arc<str> = Arc::from(queue);
 
         let sender = BatchSender { client: client.clone(), queue: Arc::clone(&queue) };

@@ -230,3 +230,12 @@ async fn an_unanswered_batch_is_unknown_for_each_sender() {
     let error = with_test_timeout(producer.send(message(1))).await;
     assert!(matches!(error, Err(Error::Unknown { .. })), "{error:?}");
 }
+
+#[tokio::test]
+async fn any_number_of_concurrent_sends_is_accepted() {
+    let node = Node::start();
+    for max_sends in [0, usize::MAX] {
+        let producer = Producer::new(&client(&[&node]), "q", ProducerConfig { max_sends });
+        with_test_timeout(producer.send(message(1))).await.expect("send");
+    }
+}
