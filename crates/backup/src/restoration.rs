@@ -50,7 +50,11 @@ pub async fn check_before_restore(
     server: NodeKind,
     max_feature_level: u32,
 ) -> Result<(), BackupError> {
-    if data_dir.join(IDENTITY_FILE).exists() {
+    let identity = data_dir.join(IDENTITY_FILE);
+    let has_data = identity
+        .try_exists()
+        .map_err(|error| BackupError::Invalid(format!("{}: {error}", identity.display())))?;
+    if has_data {
         return Ok(());
     }
 

@@ -14,7 +14,7 @@ use crate::snapshot::Previous;
 use crate::survey::Survey;
 use crate::{
     Backup, BackupError, BackupKeys, BackupName, BackupShard, CreateOptions, Header, Location,
-    NodeAddress, Target, check_restored_from,
+    NodeAddress, Target, check_before_restore, check_restored_from,
 };
 
 const MINUTE_MS: u64 = 60_000;
@@ -354,6 +354,22 @@ async fn a_node_with_data_accepts_only_the_backup_from_which_it_was_restored() {
         assert_eq!(check_restored_from(&name, Some(&restoration)).is_ok(), is_same);
         assert!(check_restored_from(&name, None).is_err());
     }
+}
+
+#[tokio::test]
+async fn an_unreadable_data_directory_is_not_taken_for_a_new_one() {
+    let fixture = Fixture::new();
+    fixture.back_up("a", 1).await;
+    let name: BackupName = fixture.target.to_string().parse().expect("a name");
+    let data = tempfile::tempdir().expect("a temporary folder");
+    let new = check_before_restore(&name, &fixture.keys, data.path(), NodeKind::Queue, 1).await;
+    assert_eq!(new, Ok(()));
+
+    let identity = data.path().join(tercet_admin::IDENTITY_FILE);
+    std::os::unix::fs::symlink(&identity, &identity).expect("the link is made");
+    let looped = check_before_restore(&name, &fixture.keys, data.path(), NodeKind::Queue, 1).await;
+    let error = looped.expect_err("the link points to itself").to_string();
+    assert!(error.contains(tercet_admin::IDENTITY_FILE), "{error}");
 }
 
 /// Each node has the replica of one shard. The directory lists the shards up to 2.
