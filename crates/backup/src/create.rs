@@ -194,11 +194,16 @@ impl<'a> Writer<'a> {
         };
         let number = newest.unwrap_or(0).saturating_add(1);
 
-        let mut reusable_from = target.reusable_from().await?;
-        if reusable_from > number {
+        let reusable_from = match target.reusable_from().await? {
             // It is left over from backups that were deleted by hand.
-            reusable_from = 0;
-        }
+            Some(mark) if mark > number => 0,
+            Some(mark) => mark,
+            None => {
+                tracing::warn!(location = %target, "the object reusable-from is damaged, so this backup is full");
+                target.set_reusable_from(number).await?;
+                number
+            }
+        };
 
         Ok(Self { target, key, cluster, number, parent, reusable_from, is_full: options.is_full })
     }

@@ -183,11 +183,13 @@ impl Target {
         Ok(String::from_utf8_lossy(&self.get(ID).await?).parse().unwrap_or(0))
     }
 
-    /// The lowest number of a backup whose chunks a new backup may use.
-    pub(crate) async fn reusable_from(&self) -> Result<u64, BackupError> {
+    /// The lowest number of a backup whose chunks a new backup may use. Returns `None` if the object
+    /// with that number is damaged.
+    pub(crate) async fn reusable_from(&self) -> Result<Option<u64>, BackupError> {
         match self.get(REUSABLE_FROM).await {
-            Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).trim().parse().unwrap_or(0)),
-            Err(BackupError::Damaged { .. }) => Ok(0),
+            Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).trim().parse().ok()),
+            // It is missing, so no chunk was ever distrusted.
+            Err(BackupError::Damaged { .. }) => Ok(Some(0)),
             Err(error) => Err(error),
         }
     }

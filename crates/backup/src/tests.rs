@@ -464,3 +464,14 @@ async fn a_full_backup_that_is_overtaken_or_a_missing_chunk_makes_the_next_backu
     assert_eq!(fixture.target.check_chunks(3, &fixture.keys).await, Ok(2));
     assert_eq!(reusable_chunks(&fixture).await, 0);
 }
+
+#[tokio::test]
+async fn a_damaged_mark_of_the_reusable_chunks_makes_one_backup_full() {
+    let fixture = Fixture::new();
+    fixture.back_up("ab", 1).await;
+    std::fs::write(fixture.folder.path().join("reusable-from"), "?").expect("it is written");
+    assert_eq!(reusable_chunks(&fixture).await, 0);
+
+    fixture.back_up("ab", 2).await;
+    assert_eq!(reusable_chunks(&fixture).await, 2);
+}
