@@ -249,8 +249,12 @@ impl<H: ScheduleHost> Worker<H> {
     /// The header of the newest backup, if that is this cluster's and covers what the schedule does.
     async fn newest_own_backup(&self, target: &Target) -> Result<Option<Header>, BackupError> {
         let Some(&newest) = target.numbers().await?.last() else { return Ok(None) };
-        // If the header cannot be read, the next backup reports that.
-        let Ok(header) = target.header(newest).await else { return Ok(None) };
+        let header = match target.header(newest).await {
+            Ok(header) => header,
+            Err(error @ BackupError::Target { .. }) => return Err(error),
+            // The header is damaged or has another format. The next backup reports that.
+            Err(_) => return Ok(None),
+        };
 
         let is_own = header.cluster == format!("{:016x}", self.host.cluster_id());
         let lacks_app = self.schedule.covers_app && header.app_shards == 0;
