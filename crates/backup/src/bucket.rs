@@ -41,12 +41,11 @@ pub enum BucketSettingError {
 
 /// The settings of this process.
 pub(crate) fn settings_from_env() -> Result<AmazonS3Builder, BucketSettingError> {
-    let variables = std::env::vars_os();
-    settings(
-        variables.filter_map(|(name, value)| {
-            Some((name.into_string().ok()?, value.into_string().ok()?))
-        }),
-    )
+    // A value that is not UTF-8 must fail. If an endpoint were skipped, the backup would go to AWS.
+    let variables = std::env::vars_os().map(|(name, value)| {
+        (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
+    });
+    settings(variables)
 }
 
 /// An empty variable counts as not set.
