@@ -258,6 +258,19 @@ fn invalid_certificate_files_are_errors() {
     assert!(CertReloader::open(&folder("bare"), None).is_ok(), "clients need no certificate");
 }
 
+#[test]
+fn an_unreadable_certificate_of_a_client_is_not_taken_for_none() {
+    let fixture = Fixture::new();
+    let folder = fixture.folder("client");
+    write_authorities(&folder, &[&fixture.ours]);
+    assert!(CertReloader::open(&folder.join(AUTHORITY_FILE), None).is_ok());
+
+    let file = folder.join(CERTIFICATE_FILE);
+    std::os::unix::fs::symlink(&file, &file).expect("the link is made");
+    let error = CertReloader::open(&folder, None).expect_err("the link points to itself");
+    assert!(error.to_string().contains("tls.crt"), "{error}");
+}
+
 #[tokio::test]
 async fn new_certificates_apply_to_new_connections_unless_they_are_invalid() {
     let fixture = Fixture::new();

@@ -10,6 +10,7 @@
 //! writes.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -108,7 +109,7 @@ impl CertFiles {
 
         let file = folder.join(CERTIFICATE_FILE);
         let key_file = folder.join(KEY_FILE);
-        let has_own = owner.is_some() || file.exists() || key_file.exists();
+        let has_own = owner.is_some() || is_present(&file)? || is_present(&key_file)?;
         if !has_own {
             return Ok(Self {
                 roots,
@@ -201,6 +202,18 @@ fn describe(error: &webpki::Error) -> String {
 pub fn names(certificate: &CertificateDer<'_>) -> Vec<CertName> {
     let Ok(parsed) = EndEntityCert::try_from(certificate) else { return Vec::new() };
     parsed.valid_dns_names().filter_map(CertName::parse).collect()
+}
+
+/// Whether an optional file is there. A broken link counts, so that reading it reports the error.
+fn is_present(file: &Path) -> Result<bool, TlsError> {
+    match fs::symlink_metadata(file) {
+        Ok(_) => Ok(true),
+        // The parent is not a directory if a client has named its file of authorities.
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Ok(false)
+        }
+        Err(error) => Err(TlsError::file(file, &error)),
+    }
 }
 
 fn read_file(file: &Path) -> Result<Vec<u8>, TlsError> {
