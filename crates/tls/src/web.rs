@@ -85,8 +85,19 @@ pub fn system_authorities() -> Option<&'static Path> {
 pub fn web_client_config(files: &[PathBuf]) -> Result<ClientConfig, WebClientError> {
     let mut roots = RootCertStore::empty();
     // Without a system file, public servers are not trusted.
-    let system_roots = system_authorities().and_then(|file| read_certificates(file).ok());
-    roots.add_parsable_certificates(system_roots.unwrap_or_default());
+    if let Some(file) = system_authorities() {
+        match read_certificates(file) {
+            Ok(certificates) => {
+                roots.add_parsable_certificates(certificates);
+            }
+            // This is not fatal, because many clusters call no public server.
+            Err(error) => tracing::warn!(
+                file = %file.display(),
+                %error,
+                "cannot read the system's certificate authorities, so public servers are not trusted"
+            ),
+        }
+    }
 
     for file in files {
         let certificates = read_certificates(file)
