@@ -126,11 +126,12 @@ impl Credentials {
         }
     }
 
-    /// Reads the file again. Returns `None` without a file, and while the file is being replaced.
-    fn reload(&self) -> Option<Self> {
-        match self.source.as_ref()? {
-            Source::KeyFile(file) => Self::read(file).ok(),
-            Source::TokenFile(file) => Self::of_role(&self.id, file).ok(),
+    /// Reads the file again, if there is one. This can fail briefly while the file is replaced.
+    fn reload(&self) -> Result<Self, KeyFileError> {
+        match &self.source {
+            Some(Source::KeyFile(file)) => Self::read(file),
+            Some(Source::TokenFile(file)) => Self::of_role(&self.id, file),
+            None => Ok(self.clone()),
         }
     }
 
@@ -179,6 +180,8 @@ struct CurrentHeader {
     /// It is marked as sensitive, so that it is not printed.
     value: AsciiMetadataValue,
     reload_at: Instant,
+    /// Whether the last reload has failed. Only the first failure in a row is logged.
+    has_reload_failed: bool,
 }
 
 impl CurrentHeader {
@@ -186,13 +189,18 @@ impl CurrentHeader {
         let mut value = AsciiMetadataValue::try_from(credentials.header())
             .expect("Base64 is valid in a header");
         value.set_sensitive(true);
-        Self { credentials, value, reload_at: Instant::now() }
+        Self { credentials, value, reload_at: Instant::now(), has_reload_failed: false }
     }
 
     fn get(&mut self) -> AsciiMetadataValue {
         if self.credentials.source.is_some() && Instant::now() >= self.reload_at {
-            if let Some(credentials) = self.credentials.reload() {
-                *self = Self::new(credentials);
+            match self.credentials.reload() {
+                Ok(credentials) => *self = Self::new(credentials),
+                Err(error) if !self.has_reload_failed => {
+                    tracing::warn!(%error, "cannot reload the credentials; the previous ones stay in use");
+                    self.has_reload_failed = true;
+                }
+                Err(_) => {}
             }
             self.reload_at = Instant::now() + RELOAD_INTERVAL;
         }
