@@ -5,6 +5,7 @@
 //! that was down once would find no ready node, and would stay down.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,8 +102,14 @@ impl AddressProbes {
 
     async fn watch(&self, address: &PublicAddress, marker: PathBuf) {
         let name = address.name();
-        let mut has_worked =
-            tokio::fs::read_to_string(&marker).await.is_ok_and(|text| text == name);
+        let mut has_worked = match tokio::fs::read_to_string(&marker).await {
+            Ok(text) => text == name,
+            Err(error) if error.kind() == ErrorKind::NotFound => false,
+            Err(error) => {
+                tracing::warn!(file = %marker.display(), %error, "cannot read whether {name} has ever worked");
+                false
+            }
+        };
         let mut is_recorded = has_worked;
         let mut failures = 0;
 
