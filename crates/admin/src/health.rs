@@ -370,7 +370,7 @@ impl ServerCheck<'_> {
         }
 
         let kind = self.kind;
-        let flag = if kind == "app " { " --app" } else { "" };
+        let flag = if self.has_app_nodes { " --app" } else { "" };
         let directory = Placement::of_directory(statuses_of(responding));
         for warning in directory.zone_warnings().into_iter().chain(placement.zone_warnings()) {
             self.warn(format!("{kind}{}", warning.reason), &format!("{}{flag}", warning.advice));
@@ -872,6 +872,22 @@ mod tests {
             assert_eq!(warnings.len(), usize::from(expected.is_some()), "{warnings:?}");
             assert!(expected.is_none_or(|it| warnings[0].advice.contains(it)), "{warnings:?}");
         }
+    }
+
+    #[test]
+    fn the_advice_to_rebalance_names_the_payment_server() {
+        let report = report_after(|statuses| {
+            for (node, status) in ["1", "2", "3"].into_iter().zip(statuses) {
+                status.node = node.to_owned();
+                status.zone = if node == "3" { "b" } else { "a" }.to_owned();
+                status.shards[0].set_kind(ShardKind::Ledger);
+            }
+        });
+        let warnings = report.all_warnings();
+        assert!(
+            warnings.iter().any(|line| line.ends_with("shard rebalance --app")),
+            "{warnings:?}"
+        );
     }
 
     #[test]
