@@ -26,7 +26,10 @@ impl BackupHealth {
         let schedulers = nodes.filter_map(|node| Some((node, node.backup.as_ref()?)));
         let (node, active) =
             schedulers.clone().max_by_key(|(_, backup)| (backup.active, backup.last_ms))?;
-        let (_, last) = schedulers.clone().max_by_key(|(_, backup)| backup.last_ms)?;
+        // A backup that cannot be restored leaves `last_ms` unchanged. Only the active node knows
+        // what it lacks, so that node wins a tie.
+        let (_, last) =
+            schedulers.clone().max_by_key(|(_, backup)| (backup.last_ms, backup.active))?;
 
         let age_ms = match last.last_number {
             0 => schedulers.map(|(node, _)| node.uptime_ms).max()?,
@@ -158,6 +161,17 @@ mod tests {
             let text = text_of(&warnings_of_targets(nodes.iter()));
             assert!(text.contains(expected) && text.is_empty() == expected.is_empty(), "{text}");
         }
+    }
+
+    #[test]
+    fn an_idle_node_does_not_hide_what_the_last_backup_lacks() {
+        let mut active = node(true, 10, "");
+        active.backup.as_mut().expect("it has a target").lacks = vec!["queue shard 2".to_owned()];
+        let nodes = [active, node(false, 10, "")];
+
+        let health = BackupHealth::of(nodes.iter()).expect("backups are scheduled");
+        let text = text_of(&health.warnings());
+        assert!(text.contains("lacks queue shard 2"), "{text}");
     }
 
     #[test]
