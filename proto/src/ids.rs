@@ -40,7 +40,8 @@ pub fn message_uuid(cluster: u64, sent_ms: u64, id: u64) -> String {
     uuid(hash & !(0xffff << 80 | LOW_48_BITS) | id_fields)
 }
 
-/// The numeric id of a message, from its `MessageId` or from decimal digits.
+/// The numeric id of a message, from its `MessageId` or from decimal digits. Fails if the text is
+/// neither.
 pub fn parse_message_id(text: &str) -> Result<u64, InvalidMessageId> {
     let id = match parse_uuid(text) {
         Some(bits) => u64::try_from((bits >> 80 & 0xffff) << 48 | bits & LOW_48_BITS).ok(),

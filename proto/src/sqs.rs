@@ -122,7 +122,8 @@ impl ReceiptHandle {
         const_hex::encode(fields.map(u64::to_be_bytes).as_flattened())
     }
 
-    /// The reverse of [`Self::encode`].
+    /// The reverse of [`Self::encode`]. Fails if the text is malformed, has a wrong checksum, or is
+    /// a handle of another queue.
     pub fn decode(text: &str, queue: &str) -> Result<Self, ReceiptHandleError> {
         let bytes: [u8; 32] =
             const_hex::decode_to_array(text).map_err(|_| ReceiptHandleError::Invalid)?;

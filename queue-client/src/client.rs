@@ -115,8 +115,9 @@ impl Client {
     /// arguments. The call is applied at most once. If it was already applied, the first reply is
     /// returned.
     ///
-    /// The server keeps the replies to the last 1024 requests of a session. For an older request,
-    /// or one without a request id (session 0), the outcome stays unknown.
+    /// The server keeps the replies to the last 1024 requests of a session. For an older request
+    /// the outcome stays unknown. So it does for a write without a request id (session 0), which is
+    /// not sent again.
     #[must_use]
     pub fn repeating(&self, request: RequestId) -> Self {
         Self { repeated_id: Some(request), ..self.clone() }
@@ -215,7 +216,7 @@ impl Client {
         Ok(self.run(call, CallTarget::Queue(queue)).await?.results)
     }
 
-    /// Sets leases to end `lease` from now. One result for each receipt, in order.
+    /// Sets leases to end `lease` from now. Returns one result for each receipt, in order.
     ///
     /// Errors: `Refused`, if a receipt is invalid, or if all the leases have ended.
     pub async fn extend(
@@ -233,8 +234,8 @@ impl Client {
         Ok(self.run(call, CallTarget::Queue(queue)).await?.results)
     }
 
-    /// Nacks messages: returns them to the queue before their leases end. One result for each receipt, in
-    /// order. A lease that has already ended counts as a success.
+    /// Nacks messages: returns them to the queue before their leases end. The reply has one result
+    /// for each receipt, in order. A lease that has already ended counts as a success.
     ///
     /// Errors: `Refused`, if the queue does not exist, if a receipt is invalid, or if the delay is
     /// out of range.
@@ -254,8 +255,8 @@ impl Client {
         Ok(self.run(call, CallTarget::Queue(queue)).await?.results)
     }
 
-    /// Shows messages without receiving them. `after`: the cursor of the previous page, empty for
-    /// the first.
+    /// Shows messages without receiving them. `after` is the cursor of the previous page, or empty
+    /// for the first page.
     ///
     /// Errors: `Refused`, if the queue does not exist, or if the cursor or `limit` is invalid.
     pub async fn peek(

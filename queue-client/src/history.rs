@@ -25,7 +25,7 @@ use crate::retry_loop::CallTarget;
 const SOURCES_PER_PAGE: u32 = 1000;
 
 impl Client {
-    /// Commits half messages or rolls them back. One result for each id, in order.
+    /// Commits half messages or rolls them back. Returns one result for each id, in order.
     ///
     /// Errors: `Refused` if no message was confirmed.
     pub async fn confirm_half(
@@ -69,8 +69,8 @@ impl Client {
         Ok(reply.messages)
     }
 
-    /// A page of matching messages. `request.after`: the cursor of the previous page, empty for the
-    /// first.
+    /// Returns a page of matching messages. `request.after` is the cursor of the previous page, or
+    /// empty for the first page.
     ///
     /// Errors: `Refused`, if the queue does not exist, or if the filter, the cursor or the limit is
     /// invalid.
@@ -86,7 +86,8 @@ impl Client {
         self.run(ExplainRequest { queue: queue.to_owned(), id }, CallTarget::Queue(queue)).await
     }
 
-    /// The queue that has a message, or else has traced it, among those that the key pair may manage.
+    /// Finds the queue that has a message. If the message is gone, finds a queue that has traced
+    /// it. Only the queues that the key pair may manage are searched.
     ///
     /// Errors: only those that every call has; see [`Error`]. A message that is not found is
     /// `None`.
@@ -95,15 +96,16 @@ impl Client {
         Ok(if reply.queue.is_empty() { None } else { Some(reply.queue) })
     }
 
-    /// The messages that consumers have received since the previous call. `after`: the cursor of its
-    /// reply, empty for the first.
+    /// Returns the messages that consumers have received since the previous call. `after` is the
+    /// cursor from the reply to that call, or empty for the first call.
     ///
     /// Errors: `Refused`, if the queue does not exist, or if the cursor is invalid.
     pub async fn tail(&self, queue: &str, after: Bytes) -> Result<TailReply, Error> {
         self.run(TailRequest { queue: queue.to_owned(), after }, CallTarget::Queue(queue)).await
     }
 
-    /// Why the messages of a queue wait, its consumers and tenants, and its last 24 hours.
+    /// Reports why the messages of a queue are waiting, who its consumers and tenants are, and what
+    /// happened in the last 24 hours.
     ///
     /// Errors: `Refused`, if the queue does not exist.
     pub async fn inspect_queue(&self, queue: &str) -> Result<InspectQueueReply, Error> {
@@ -119,7 +121,8 @@ impl Client {
         self.run(call, CallTarget::Queue(queue)).await
     }
 
-    /// Deletes, retries or moves up to 128 messages by their ids. One result for each, in order.
+    /// Deletes, retries or moves up to 128 messages by their ids. Returns one result for each id,
+    /// in order.
     ///
     /// Errors: `Refused`, if the queue or the target of a move does not exist, or if the request is
     /// invalid. Without `allow_all_refused`, also if no message was changed. `Unknown`, if a reply

@@ -88,9 +88,9 @@ impl MultiplexedStream {
         }
     }
 
-    /// Makes an authentication failure retryable, on a new stream. A stream can outlive the credentials with
-    /// which it was opened, and their file may have newer ones by now. If not, the node refuses to open the
-    /// new stream.
+    /// Turns an authentication failure into an error that is retried on a new stream. A stream can
+    /// outlive the credentials with which it was opened, and their file may have newer ones by now.
+    /// If not, the node refuses to open the new stream.
     fn on_failure(&self, status: Status) -> Status {
         if status.code() != Code::Unauthenticated {
             return status;

@@ -36,14 +36,14 @@ use crate::timeouts::{Deadlines, TimeoutLevel};
 
 /// A retry is expected to take at most this many times as long as the attempt before it.
 const REPLY_TIME_FACTOR: u32 = 4;
-/// The cap on that estimate. A slower attempt has waited for something, such as an election, that the next one
-/// need not wait for.
+/// The upper limit of that estimate. An attempt that took longer was waiting for something, such as
+/// an election, and the next attempt need not wait for it again.
 const MAX_REPLY_TIME: Duration = Duration::from_millis(500);
 
 /// What the retry loop needs of a call. It does not see the types of the request and the reply, so
 /// it is compiled only once.
 pub(crate) trait RetryableCall: Send + Sync {
-    /// The kind of session that provides the request id. `None`: the call is safe to repeat without
+    /// The kind of session that provides the request id. With `None`, the call is retried without
     /// an id.
     fn session(&self) -> Option<SessionKind> {
         None
@@ -440,8 +440,8 @@ impl<'a> RetryLoop<'a> {
             self.state.cluster.suspect(node);
         }
 
-        // If the directory redirects a call to a queue's shard, then the directory never applies such a call. So
-        // no earlier attempt with its request id can have been applied.
+        // The directory never applies a call that it redirects to the shard of a queue. So it has
+        // not applied an earlier attempt either.
         let is_redirected = hint.shard.is_some() && hint.shard != shard;
         if is_redirected && shard == Some(DIRECTORY_SHARD) && self.options.repeated_id.is_none() {
             self.in_doubt = false;

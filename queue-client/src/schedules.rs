@@ -51,7 +51,8 @@ impl Client {
         self.run(request, CallTarget::Queue(queue)).await.map(drop)
     }
 
-    /// Sends the message of a schedule now, once. Its due times stay.
+    /// Sends the message of a schedule once, now. This does not change when the schedule is next
+    /// due.
     ///
     /// Errors: `Refused`, if the queue or the schedule does not exist, or if the queue refuses the
     /// message as in [`Self::send`].

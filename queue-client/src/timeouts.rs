@@ -55,7 +55,7 @@ pub(crate) struct NodeTimeouts {
     last_reply_at: Mutex<Option<Instant>>,
 }
 
-/// What currently keeps one level in effect.
+/// The reasons why one timeout level is currently in effect.
 #[derive(Debug, Default)]
 struct LevelUse {
     attempts_in_flight: usize,
@@ -103,7 +103,8 @@ pub(crate) struct TimeoutGuard<'a> {
 }
 
 impl TimeoutGuard<'_> {
-    /// Keeps the level that an attempt of this `duration` needs, for [`SLOW_NETWORK_DURATION`].
+    /// Finds the level that an attempt of this `duration` needs, and keeps it in effect for
+    /// [`SLOW_NETWORK_DURATION`].
     ///
     /// The level is capped at what this attempt has asked for, or what the node keeps already. So a slow server
     /// does not raise the timeouts, and on a network that stays slow they do not fall back.

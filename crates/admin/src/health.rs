@@ -67,7 +67,8 @@ pub struct HealthReport {
     pub certificates: Vec<ExpiringCertificate>,
     /// The addresses of clients that fail from all nodes, although the shards serve.
     pub failing_addresses: Vec<AddressProbe>,
-    /// The positions in `reasons` of those that `tercet cluster accept-time` ends, and whose time they are about.
+    /// The reasons that `tercet cluster accept-time` resolves. Each key is a position in `reasons`,
+    /// and its value is the server whose time is wrong.
     time_reasons: BTreeMap<usize, NodeKind>,
 }
 
@@ -208,7 +209,8 @@ impl ServerCheck<'_> {
         self.report.warnings.push(Finding::new(reason, advice));
     }
 
-    /// Checks each node by itself. Returns those whose view of the cluster counts.
+    /// Checks each node by itself. Returns the nodes that respond, belong to this cluster and have
+    /// this build's format version.
     fn check_each_node<'a, E: Display>(
         &mut self,
         nodes: &[NodeState<'a, E>],
@@ -449,7 +451,8 @@ impl ServerCheck<'_> {
         let now_ms = statuses_of(responding).map(cluster_time_ms).max().unwrap_or(0);
         self.report.warnings.extend(recovery_warnings(shard, leader, is_app, now_ms));
 
-        // These two get their reasons as problems of the leader's replica.
+        // A halted or read-only leader makes the shard unavailable. `replica_problems` reports the
+        // reason.
         if !leader.halted.is_empty() || leader.read_only {
             self.report.is_unavailable = true;
         }

@@ -243,7 +243,8 @@ impl Placement {
         })
     }
 
-    /// By how many voters the fullest zone of a shard exceeds a minority, after adding and removing a voter.
+    /// How many voters too many the fullest zone of a shard would have after adding `add` and
+    /// removing `remove`. A zone may hold a minority of the voters.
     fn crowding(&self, members: &ShardMembers, add: Option<&str>, remove: Option<&str>) -> usize {
         let voters = members.voters.iter().map(String::as_str).filter(|node| Some(*node) != remove);
         let zones: Vec<&str> = voters.chain(add).map(|node| self.zone(node)).collect();
@@ -449,7 +450,8 @@ impl Placement {
         plan
     }
 
-    /// How many of `voters` the shards have beyond a minority of them, in total.
+    /// For each shard, counts by how many nodes its overlap with `voters` exceeds a minority of
+    /// `voters`. Returns the sum.
     fn excess_of(&self, voters: &BTreeSet<String>) -> usize {
         let minority = voters.len().saturating_sub(1) / 2;
         let shared =

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use tercet_proto::admin::v1::{AddressProbe, StatusReply};
 
-/// The addresses that fail from all nodes. One has worked if it ever did from any of them.
+/// The addresses that fail from all nodes. Such an address has `has_worked` set if any node has
+/// ever reached it.
 pub(crate) fn failing<'a>(nodes: impl Iterator<Item = &'a StatusReply>) -> Vec<AddressProbe> {
     let mut by_address: BTreeMap<&str, Vec<&AddressProbe>> = BTreeMap::new();
     for probe in nodes.flat_map(|node| &node.public_addresses) {

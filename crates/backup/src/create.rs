@@ -25,31 +25,36 @@ use crate::target::Target;
 /// How a backup is taken.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CreateOptions {
-    /// Stores all chunks anew, and omits a server that only the previous backup covers.
+    /// Whether all chunks are stored again. A full backup also leaves out a server that the
+    /// previous backup covered and this one does not.
     pub is_full: bool,
-    /// Writes to a target whose newest backup is that of another cluster, unless this one is suspended.
+    /// Whether to write to the target even if its newest backup belongs to another cluster. It has
+    /// no effect while this cluster is suspended.
     pub takes_over: bool,
 }
 
 /// A new backup.
 #[derive(Clone, Debug)]
 pub struct Created {
-    /// What it is.
+    /// The header of its manifest.
     pub header: Header,
     /// How long the writes were paused.
     pub pause: Duration,
-    /// Why it lacks each of the shards in its header.
+    /// For each shard in `header.lacks`, the reason why it could not be copied.
     pub reasons: Vec<String>,
-    /// Whether older backups may expire for it: it has a copy of each shard, and the cluster is not suspended.
+    /// Whether older backups may now be deleted. That requires a copy of each shard, and a cluster
+    /// that is not suspended.
     pub allows_expiry: bool,
-    /// Whether it has a copy of each shard, if only an earlier one.
+    /// Whether it has a copy of each shard. A copy that was carried over from an earlier backup
+    /// counts.
     pub is_restorable: bool,
 }
 
 /// Takes a backup of `cluster`.
 ///
-/// Errors: `Target` if the target fails; `Cluster` or `Source` if the nodes do; `OtherCluster`, `Suspended` or
-/// `UnknownOwner` if the target may be another cluster's; `Overtaken`; `Invalid` for a wrong key or address.
+/// Errors: `Target` if the target fails; `Cluster` or `Source` if the nodes do; `OtherCluster`,
+/// `Suspended` or `UnknownOwner` if the target may be another cluster's; `Overtaken` if another
+/// backup was written at the same time; `Invalid` for a wrong key or address.
 pub async fn create(
     cluster: &Cluster,
     target: &Target,
@@ -58,7 +63,7 @@ pub async fn create(
 ) -> Result<Created, BackupError> {
     let mut result = attempt(cluster, target, keys, options, options.is_full).await;
 
-    // The next survey avoids that source.
+    // If a node fails while it is copied from, the next attempt chooses another one.
     for _ in 1..SOURCE_ATTEMPTS {
         if let Err(BackupError::Source(reason)) = &result {
             tracing::warn!(reason, "a copy has failed; the backup begins again");
@@ -66,7 +71,8 @@ pub async fn create(
         }
     }
 
-    // A scheduled backup may overtake a full one. It reuses no old chunk either, so the retry can reuse its chunks.
+    // A scheduled backup may overtake a full one. The first attempt has marked the old chunks as
+    // distrusted, so the retry can safely reuse the chunks that were stored since.
     for _ in 1..FULL_BACKUP_ATTEMPTS {
         if options.is_full && matches!(result, Err(BackupError::Overtaken(_))) {
             result = attempt(cluster, target, keys, options, false).await;
@@ -331,7 +337,8 @@ impl<'a> Writer<'a> {
         shards.sort_by_key(|shard| (shard.kind, shard.shard));
         let header = self.header(shards, lacks, time_ms);
 
-        // Creating the manifest would not notice a backup that has taken this number, and has expired since.
+        // Another backup may have taken this number, and may have expired since. Creating the
+        // manifest would then succeed, so the newest number is checked first.
         let newest = self.target.patient().numbers().await?.last().copied().unwrap_or(0);
         if newest + 1 != self.number {
             return Err(BackupError::Overtaken(self.target.to_string()));
@@ -436,7 +443,8 @@ pub struct FormatMismatch {
     caller_version: u32,
 }
 
-/// Checks at a node that the caller would record the files under their own format version.
+/// Checks a request at a node. Fails if the caller would label the node's files with another format
+/// version than they have.
 pub fn check_request(request: &BackupRequest) -> Result<(), FormatMismatch> {
     let caller_version = request.format_version.max(1);
     if !request.hash_only && caller_version != u32::from(FORMAT_VERSION) {

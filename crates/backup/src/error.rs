@@ -52,7 +52,7 @@ pub enum BackupError {
          target alone; if this cluster replaces that one, release it first: tercet cluster release"
     )]
     Suspended(String),
-    /// It is not known whose backup the newest of the target is.
+    /// The newest backup in the target cannot be read, so it may belong to another cluster.
     #[error("{reason}; to go on after it, run: tercet backup create {target} --take-over")]
     UnknownOwner {
         /// The target.
@@ -63,7 +63,7 @@ pub enum BackupError {
     /// Another backup got the number of this one.
     #[error("another backup was written to {0} at the same time; try again")]
     Overtaken(String),
-    /// The backup is only of the other kind of server.
+    /// The backup contains only shards of the other server.
     #[error("the backup contains no shard of the {0} server")]
     NoShards(NodeKind),
     /// A node or a shard does not answer as it should. Another attempt may succeed.

@@ -17,8 +17,11 @@ use crate::reader::Backup;
 use crate::target::{Target, number_in};
 
 impl Target {
-    /// Deletes the backups that are not needed to go back by `keep` from the `newest`, and returns their
-    /// number. One older backup stays, so the last backup before a long outage survives it. Errors: `Target`.
+    /// Deletes the backups that are at least `keep` older than `newest`, and returns how many it
+    /// has deleted. The most recent of those old backups is kept, so that the last backup before a
+    /// long outage survives the outage.
+    ///
+    /// Errors: `Target`, if a request to the target fails.
     pub async fn expire(&self, newest: &Header, keep: Duration) -> Result<usize, BackupError> {
         let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
         let cutoff_ms = newest.time_ms.saturating_sub(keep_ms);
@@ -29,11 +32,12 @@ impl Target {
         for (position, number) in numbers.iter().enumerate().skip(1).take(MAX_EXPIRED_AT_ONCE) {
             match self.header(*number).await {
                 Ok(header) if header.time_ms <= cutoff_ms => expired = position,
-                // The clock was wrong then, so it expires with the next one.
+                // Its time is in the future, so the clock was wrong. It is deleted when a later
+                // backup expires.
                 Ok(header) if header.time_ms > newest.time_ms => {}
                 Ok(_) => break,
                 Err(error @ BackupError::Target { .. }) => return Err(error),
-                // It expires with the next one that can be read.
+                // Its header cannot be read. It is deleted when a later backup expires.
                 Err(_) => {}
             }
         }
@@ -44,7 +48,9 @@ impl Target {
         Ok(expired)
     }
 
-    /// Deletes the chunks of expired backups that no other needs, and returns their number. Errors: `Target`.
+    /// Deletes the chunks that only expired backups needed, and returns how many it has deleted.
+    ///
+    /// Errors: `Target`, if a request to the target fails.
     pub async fn sweep(&self, keys: &BackupKeys) -> Result<usize, BackupError> {
         let Some(oldest) = self.numbers().await?.first().copied() else { return Ok(0) };
         let backup = match Backup::read(self, oldest, keys).await {

@@ -49,7 +49,7 @@ fn invalid_key_file(file: &Path, reason: &dyn std::fmt::Display) -> BackupError 
 
 /// One key. It is never printed.
 pub(crate) struct BackupKey {
-    /// The public name. It is also that of a cluster key with the same text.
+    /// The public name of the key. A cluster key with the same text has the same fingerprint.
     pub(crate) fingerprint: String,
     cipher: LessSafeKey,
     /// Proves the key to a node.
@@ -113,7 +113,8 @@ impl BackupKeys {
         Self(texts.iter().map(|text| BackupKey::new(text.as_ref())).collect())
     }
 
-    /// The keys in a file, or without one [`LOCAL_KEY`]. Errors: as [`read_key_file`].
+    /// Reads the keys in `file`. Without a file, the only key is [`LOCAL_KEY`]. Errors: as
+    /// [`read_key_file`].
     pub fn read(file: Option<&Path>) -> Result<Self, BackupError> {
         match file {
             Some(file) => Ok(Self::of(&read_key_file(file)?)),
@@ -127,7 +128,8 @@ impl BackupKeys {
         self.0.iter().map(|key| key.fingerprint.clone()).collect()
     }
 
-    /// What proves these keys to a node. It does not reveal them.
+    /// The credentials that prove to a node that the caller has these keys. They do not reveal the
+    /// keys.
     #[must_use]
     pub fn credentials(&self) -> Credentials {
         let secrets: Vec<&str> = self.0.iter().map(|key| key.secret.as_str()).collect();

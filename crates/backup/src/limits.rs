@@ -23,7 +23,8 @@ pub(crate) const SOURCE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) const MAX_PART_BYTES: usize = 32 * 1024 * 1024;
 /// The largest chunk that a node may send. It is buffered in memory.
 pub(crate) const MAX_CHUNK_BYTES: u64 = 64 * 1024 * 1024;
-/// The chunks that are reported to a node as already stored. Their ids must fit into one gRPC message.
+/// The maximum number of chunks that are reported to a node as already stored. Their ids must fit
+/// into one gRPC message.
 pub(crate) const MAX_KNOWN_CHUNKS: usize = 400_000;
 /// Chunks that are written or read at the same time.
 pub const CONCURRENT_CHUNKS: usize = 4;
@@ -38,7 +39,8 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a failed request is retried.
 pub(crate) const REQUEST_RETRIES: usize = 3;
-/// How long it is retried during a transfer. A signed request is valid for hardly longer.
+/// How long a failed request is retried during a transfer. Its signature expires soon after this
+/// time.
 pub(crate) const TRANSFER_RETRY_TIME: Duration = Duration::from_secs(5 * 60);
 /// How many replicas a backup tries, if each fails while it is copied.
 pub(crate) const SOURCE_ATTEMPTS: usize = 3;
@@ -54,7 +56,7 @@ pub const MIN_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const SCHEDULE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A failed backup is retried after this time, or after its interval if that is shorter.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(15);
-/// The backups that expire after one new backup, so that the next one is not late.
+/// At most this many old backups are deleted after a new one, so that the next backup is not late.
 pub(crate) const MAX_EXPIRED_AT_ONCE: usize = 100;
 /// Looking for unneeded and for missing chunks lists them all, so it is done only this often.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);

@@ -11,7 +11,7 @@ use tercet_admin::{FORMAT_VERSION, NodeKind};
 use crate::error::BackupError;
 use crate::key::{BackupKey, BackupKeys};
 
-/// What anybody who can read the target may know of a backup.
+/// The unencrypted part of a manifest. Anybody who can read the target can read it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// The [`FORMAT_VERSION`] of its files.
@@ -36,7 +36,7 @@ pub struct Header {
     pub app_level: u32,
     /// The size of all its files. Units: bytes.
     pub bytes: u64,
-    /// The part of that which no earlier backup had.
+    /// How many of those bytes this backup has stored itself, instead of reusing earlier chunks.
     pub new_bytes: u64,
 }
 

@@ -43,7 +43,7 @@ impl BackupName {
         Ok(name)
     }
 
-    /// The latest backup of the target, unless this names another.
+    /// Selects the latest backup of the target, unless this name already has a number.
     #[must_use]
     pub fn or_latest(mut self) -> Self {
         if self.choice == Choice::Only {
@@ -52,7 +52,8 @@ impl BackupName {
         self
     }
 
-    /// The backup with the number in `id`, unless this names another number. See [`Backup::id`].
+    /// Selects the backup whose number is in `id`, unless this name already has a number. See
+    /// [`Backup::id`].
     #[must_use]
     pub fn or_number_of(mut self, id: &str) -> Self {
         let number = id.split('-').nth(1).and_then(|number| number.parse().ok());
@@ -103,7 +104,7 @@ pub type FilePieces = BoxStream<'static, io::Result<(String, Bytes)>>;
 pub struct Backup {
     target: Target,
     keys: BackupKeys,
-    /// What it is.
+    /// The header of its manifest.
     pub header: Header,
     /// The shards of both servers.
     pub shards: Vec<BackupShard>,
@@ -163,14 +164,14 @@ impl Backup {
         self.shards.iter().find(|entry| entry.kind == kind && entry.shard == shard)
     }
 
-    /// The shards of one kind of server. Errors: `NoShards`.
+    /// The shards of one kind of server. Fails with `NoShards` if the backup has none.
     pub fn shards_of(&self, kind: NodeKind) -> Result<Vec<&BackupShard>, BackupError> {
         let shards: Vec<_> = self.shards.iter().filter(|shard| shard.kind == kind).collect();
         if shards.is_empty() { Err(BackupError::NoShards(kind)) } else { Ok(shards) }
     }
 
-    /// The shards that it lacks, and of which it has no usable earlier copy either. If there are any,
-    /// no cluster can be restored from it.
+    /// The shards of which the backup has no usable copy, not even from an earlier backup. If there
+    /// are any, no cluster can be restored from it.
     #[must_use]
     pub fn missing_shards(&self) -> Vec<String> {
         missing_shards(&self.header, &self.shards)

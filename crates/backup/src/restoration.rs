@@ -14,7 +14,8 @@ const MISMATCH_REPORTED_MS: u64 = 86_400_000;
 /// From which backup a node was restored, and when. As text it is the two fields with a space between them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restoration {
-    /// The same for the queue and the payment server of one backup.
+    /// The id of the backup. A queue node and a payment node that were restored from one backup
+    /// have the same id.
     pub backup: String,
     /// Milliseconds since the Unix epoch.
     pub at_ms: u64,
@@ -40,9 +41,13 @@ impl Restoration {
     }
 }
 
-/// Fails if `data_dir` is new and the backup cannot be opened, or needs more than `max_feature_level` of
-/// this `server`. Call it before the data directory is created:
-/// the build that can read the backup would refuse a directory of this one.
+/// Checks that a new node can restore the backup. A node that already has data is not checked.
+///
+/// Call it before the data directory is created. If the backup needs another build, that build
+/// would refuse a directory that this one has created.
+///
+/// Errors: those of [`Backup::open`]. Also `Invalid`, if `data_dir` cannot be read, or if the
+/// backup needs a feature level above `max_feature_level` for this `server`.
 pub async fn check_before_restore(
     name: &BackupName,
     keys: &BackupKeys,

@@ -38,7 +38,7 @@ pub struct Schedule {
     pub covers_app: bool,
 }
 
-/// Why a node may have to take the backups.
+/// The role that may make a node responsible for the backups.
 #[derive(Clone, Copy, Debug)]
 pub enum Turn {
     /// It leads the directory.
@@ -109,7 +109,7 @@ impl Scheduler {
         Ok(Self { status, _stop: stop })
     }
 
-    /// What it has done.
+    /// The state of the backups, for the node's status.
     #[must_use]
     pub fn status(&self) -> BackupStatus {
         self.status.lock().clone()
@@ -212,7 +212,8 @@ impl<H: ScheduleHost> Worker<H> {
 
         let began = Instant::now();
         let created = create(cluster, &target, &self.keys, CreateOptions::default()).await;
-        // The target may be full, and an operator may have shortened the time to keep.
+        // The target may have failed because it is full. Old backups are therefore deleted even
+        // now, so that an operator can free space by shortening the retention.
         if let (Err(BackupError::Target { .. }), Some(newest)) = (&created, newest_complete)
             && !cluster.survey().await?.awaits_operator()
             && target.expire(&newest, self.schedule.keep).await.is_ok_and(|expired| expired > 0)

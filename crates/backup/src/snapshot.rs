@@ -72,7 +72,8 @@ impl Previous<'_> {
         chunks.filter(|chunk| chunk.key == self.key && chunk.backup >= self.reusable_from)
     }
 
-    /// The shards of the next backup of the servers `kinds`, also if none of their nodes responds.
+    /// The shards that the next backup of the servers `kinds` should have. It includes shards of
+    /// which no node responds.
     pub(crate) fn next_shards(
         &self,
         kinds: &BTreeSet<NodeKind>,

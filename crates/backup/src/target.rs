@@ -136,7 +136,8 @@ impl Target {
         }
     }
 
-    /// As [`Self::open`], but creates a missing directory.
+    /// As [`Self::open`], but creates a missing directory. Fails with `Target` if that is not
+    /// possible.
     pub fn create(location: &Location) -> Result<Self, BackupError> {
         if let Location::Directory(path) = location {
             std::fs::create_dir_all(path).map_err(|error| target_error(location, &error))?;
@@ -274,7 +275,7 @@ impl Target {
         Err(BackupError::Target { target: self.to_string(), reason })
     }
 
-    /// Fails if the target is a backup of the kind that had a directory of its own.
+    /// Fails if the target has the earlier layout, in which each backup had a directory of its own.
     async fn check_old_format(&self) -> Result<(), BackupError> {
         let text = match self.get(OLD_MANIFEST).await {
             Err(BackupError::Damaged { .. }) => return Ok(()),

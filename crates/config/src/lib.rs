@@ -120,7 +120,9 @@ pub fn parse<C: Parser>(
     C::from_arg_matches(&matches)
 }
 
-/// Ends a run with `--check`. Call it before any file is created, because root runs the check.
+/// Ends a run with `--check`. After an error, it prints the error and exits the process.
+///
+/// Call it before any file is created. The check runs as root, so root would own such a file.
 #[must_use]
 pub fn report_check(result: Result<(), impl Display>) -> ExitCode {
     match result {
@@ -245,7 +247,8 @@ fn resolve(address: &str) -> io::Result<SocketAddr> {
     address.to_socket_addrs()?.next().ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
-/// Parses `ID=HOST:PORT`. A host name is resolved for each connection, so its IP address may change.
+/// Parses `ID=HOST:PORT`. A host name is resolved for each connection, so its IP address may
+/// change. Fails if the id is not a number from 1, or if the address is malformed.
 pub fn parse_member(text: &str) -> Result<(u64, String), MemberSyntaxError> {
     let (id, address) = text.split_once('=').ok_or(MemberSyntaxError)?;
     let id = id.parse::<u64>().ok().filter(|id| *id > 0).ok_or(MemberSyntaxError)?;

@@ -16,7 +16,8 @@ use tercet_http_client::{ClientBuilder, HttpError, fetch, probe, probe_builder};
 use tercet_proto::admin::v1::AddressProbe;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// It is divided among the IP addresses of a name, so that one dead load balancer of two is no failure.
+/// This timeout is divided among the IP addresses of a name, so a probe still succeeds if one of
+/// two load balancers is down.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const TIMEOUT: Duration = Duration::from_secs(6);
 /// A failure is reported after this many probes in a row have failed. A restart of the load balancer

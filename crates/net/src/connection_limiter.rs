@@ -328,8 +328,9 @@ impl Drop for ConnectionPermit {
 }
 
 impl ConnectionLimiter {
-    /// Raises the process's limit of open files, and allows up to `max_connections`. They leave
-    /// `reserved_descriptors` free, because a node stops if it cannot open a file of its log.
+    /// Raises the process's limit of open files, and allows up to `max_connections`. It allows
+    /// fewer if that is needed to leave `reserved_descriptors` free, because a node stops if it
+    /// cannot open a file of its log.
     #[must_use]
     pub fn new(max_connections: usize, reserved_descriptors: usize) -> Self {
         let open_files = raise_open_file_limit();

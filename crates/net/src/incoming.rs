@@ -12,7 +12,8 @@ use crate::limits::{LISTEN_BACKLOG, MAX_PENDING_CONNECTIONS};
 use crate::server_connection::{ConnectionTimeouts, ServerConnection};
 use crate::shutdown::Shutdown;
 
-/// Listens on an address, with an accept queue for many clients that connect at once.
+/// Listens on an address, with an accept queue for many clients that connect at once. Fails if the
+/// address is in use or cannot be bound.
 pub fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     TcpListener::bind(address, LISTEN_BACKLOG)
 }

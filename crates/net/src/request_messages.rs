@@ -57,7 +57,7 @@ impl ChargedMessage {
         }
     }
 
-    /// Decodes the message.
+    /// Decodes the message, and returns it with its permit. Fails if the bytes are not a valid `T`.
     pub fn decode<T: prost::Message + Default>(
         self,
     ) -> Result<(T, BudgetPermit), prost::DecodeError> {
@@ -100,7 +100,9 @@ impl RequestMessages {
         }
     }
 
-    /// Reads the only message of a call that is not a stream. The timeout starts at once.
+    /// Reads the only message of a call that is not a stream. The timeout starts at once. Fails if
+    /// the message is late, too large or compressed, if the budget is exhausted, or if a second
+    /// message follows.
     pub async fn read_one(body: Body, limits: MessageLimits) -> Result<ChargedMessage, BodyError> {
         let timeout = limits.timeout;
         let mut messages = Self::new(body, limits);
@@ -116,8 +118,9 @@ impl RequestMessages {
         read.await.unwrap_or(Err(BodyError::Incomplete))
     }
 
-    /// Reads the only message of a call, and passes the call on. The message counts until the call
-    /// is answered.
+    /// Reads the only message of a call, and passes the call on. The message is charged to the
+    /// budget until the call is answered. Fails as [`Self::read_one`] and
+    /// [`ChargedMessage::check_fields`] do.
     pub async fn run_charged(
         request: Request,
         next: Next,

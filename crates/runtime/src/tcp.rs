@@ -24,7 +24,8 @@ enum ListenerKind {
 }
 
 impl TcpListener {
-    /// Listens on an address. Up to `backlog` connections wait until they are accepted.
+    /// Listens on an address. Up to `backlog` connections wait until they are accepted. Fails if
+    /// the address is in use or cannot be bound.
     pub fn bind(address: SocketAddr, backlog: u32) -> io::Result<Self> {
         #[cfg(feature = "simulation")]
         if let Some(process) = Process::current() {
@@ -81,7 +82,8 @@ enum StreamKind {
 }
 
 impl TcpStream {
-    /// Connects to an address. In a simulation it must not be a name.
+    /// Connects to an address. In a simulation it must not be a host name. Fails if the address
+    /// cannot be resolved or reached.
     pub async fn connect(address: impl ToSocketAddrs) -> io::Result<Self> {
         #[cfg(feature = "simulation")]
         if let Some(process) = Process::current() {

@@ -45,7 +45,8 @@ impl fmt::Debug for MetricsAccess {
 
 impl MetricsAccess {
     /// Reads the token from `TERCET_METRICS_TOKEN`. Without a token the metrics are disabled,
-    /// except in a local cluster, where every caller has all permissions anyway.
+    /// except in a local cluster, where every caller has all permissions anyway. Fails if the token
+    /// is too short.
     pub fn from_env(is_local_cluster: bool) -> Result<Self, ShortMetricsToken> {
         Self::new(&std::env::var(TOKEN_VARIABLE).unwrap_or_default(), is_local_cluster)
     }
@@ -61,7 +62,8 @@ impl MetricsAccess {
         Ok(Self { token: Some(token.to_owned()), is_local_cluster })
     }
 
-    /// Checks the `Authorization` header of a request.
+    /// Checks the `Authorization` header of a request. Fails if the token is missing or wrong, or
+    /// if the metrics are disabled.
     pub fn check(&self, authorization: Option<&str>) -> Result<(), MetricsDenied> {
         let Some(token) = &self.token else {
             return if self.is_local_cluster { Ok(()) } else { Err(MetricsDenied::Disabled) };

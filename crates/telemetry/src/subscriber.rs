@@ -96,7 +96,8 @@ impl TelemetryArgs {
     /// Starts the log, the audit log and, with `--otlp`, the export of traces. Call it once, inside
     /// a tokio runtime. The collector is not contacted before the first span ends.
     ///
-    /// The log is started even if the result is an error.
+    /// Fails if the audit log cannot be opened, or if the exporter of traces cannot be created. The
+    /// ordinary log is started even then.
     pub fn start(&self, service: &'static str, node: u64) -> Result<(), TelemetryError> {
         let mut layers =
             self.optional_layers(service, node).inspect_err(|_| start_log(self.log))?;

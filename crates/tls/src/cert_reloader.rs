@@ -108,8 +108,11 @@ pub fn seconds_until(expiry_s: u64) -> u64 {
 }
 
 impl CertReloader {
-    /// Loads a directory, or only a file of authorities.
-    /// `expected_name` is the node for which the certificate must be issued.
+    /// Loads a directory, or only a file of authorities. `expected_name` is the node for which the
+    /// certificate must be issued.
+    ///
+    /// Fails if a file is unreadable or invalid, if other users can read the private key, or if the
+    /// certificate is for another node.
     pub fn open(folder: &Path, expected_name: Option<CertName>) -> Result<Arc<Self>, TlsError> {
         let stamps = FileStamps::read(folder);
         let clock = Arc::default();

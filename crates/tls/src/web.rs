@@ -81,7 +81,8 @@ pub fn system_authorities() -> Option<&'static Path> {
     SYSTEM_ROOTS.iter().map(Path::new).find(|file| file.is_file())
 }
 
-/// The settings of a client that trusts the system's authorities and those in `files` (PEM).
+/// The settings of a client that trusts the system's authorities and those in `files` (PEM). Fails
+/// if one of `files` is unreadable, or has no certificate or an invalid one.
 pub fn web_client_config(files: &[PathBuf]) -> Result<ClientConfig, WebClientError> {
     let mut roots = RootCertStore::empty();
     // Without a system file, public servers are not trusted.
@@ -174,8 +175,10 @@ impl ServerCertVerifier for AnyAuthority {
     }
 }
 
-/// Checks the certificate of the web server `host`, whatever its authority is. `pem` has the chain and the
-/// private key. Returns when it expires, in seconds since the Unix epoch.
+/// Checks the certificate of the web server `host`, whatever its authority is. `pem` has the chain
+/// and the private key. Returns when it expires, in seconds since the Unix epoch. Fails if the
+/// certificate or the key is missing, if they do not match, or if the certificate has expired or is
+/// for another host.
 pub fn check_web_certificate(pem: &str, host: &str) -> Result<u64, WebCertificateError> {
     let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
     let leaf = chain.first().ok_or(WebCertificateError::NoCertificate)?.clone();
