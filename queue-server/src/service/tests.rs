@@ -473,6 +473,52 @@ async fn a_new_request_id_of_the_old_shard_is_refused_after_the_queue_has_migrat
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_change_that_reaches_the_old_shard_of_a_queue_keeps_its_demand_for_tls() {
+    const POLICY: &str = r#"{"Statement": {"Effect": "Deny", "Principal": "*", "Action": "sqs:*",
+        "Condition": {"Bool": {"aws:SecureTransport": "false"}}}}"#;
+    let node = TestNode::start_with_shards(2).await;
+    let metadata = [("sqs:Policy".to_owned(), POLICY.to_owned())].into();
+    node.create("q", QueueAttributes { metadata, ..Default::default() }).await;
+    let directory = node.service.router().directory().expect("the node has started");
+    let needs_tls = || directory.with_machine(|it| it.needs_tls(NameKind::Queue, "q"));
+    let demanded = needs_tls();
+    assert_ne!(demanded, Ok(0));
+
+    let request = node.new_request_id("q").await;
+    let applied = SetQueueAttributesRequest {
+        request: Some(request),
+        queue: "q".to_owned(),
+        attributes: Some(QueueAttributes { rewind_s: Some(600), ..Default::default() }),
+        ..Default::default()
+    };
+    node.run(applied.clone()).await;
+    let refused = SetQueueAttributesRequest {
+        request: Some(node.new_request_id("q").await),
+        ..applied.clone()
+    };
+
+    let shard = if request.shard == 1 { 2 } else { 1 };
+    node.run(MigrateQueueRequest { request: None, queue: "q".to_owned(), shard }).await;
+    let migrated = async {
+        let progress = GetMigrationRequest { queue: "q".to_owned() };
+        while node.run(progress.clone()).await.phase() != MigrationPhase::Done {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(Duration::from_secs(30), migrated).await.expect("the migration ends");
+
+    let reply = node.service.call(&Caller::keyless("test", Origin::LOCAL), refused).await;
+    assert_eq!(reply, Err(Refusal::QueueMigrated.into()));
+    assert_eq!(needs_tls(), demanded, "after a refusal");
+
+    node.run(applied).await;
+    assert_eq!(needs_tls(), demanded, "after a retry");
+
+    node.run(DeleteQueueRequest { request: None, queue: "q".to_owned() }).await;
+    assert_eq!(needs_tls(), Ok(0), "after the deletion");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_invalid_queue_or_topic_takes_no_name() {
     let (node, caller) = (TestNode::start().await, Caller::keyless("test", Origin::LOCAL));
     let attributes = Some(QueueAttributes { retention_s: Some(1), ..Default::default() });

@@ -16,12 +16,14 @@ use crate::service::state::QueueService;
 /// Runs `change`, which creates, changes or deletes a queue or topic. `denied` is what the policy that it
 /// sets denies; see [`denied_by`].
 pub(in crate::service) async fn keeping_tls_policy<T>(
-    ShardLeader { service, shard }: ShardLeader<'_>,
+    leader: ShardLeader<'_>,
     kind: NameKind,
     name: &str,
     denied: u8,
     change: impl Future<Output = ServiceResult<T>>,
 ) -> ServiceResult<T> {
+    let ShardLeader { service, shard } = leader;
+
     // A concurrent change would find a new denial that is not stored yet, and remove it from the directory.
     let _changing = service.name_locks().of(name).lock().await;
 
@@ -38,11 +40,44 @@ pub(in crate::service) async fn keeping_tls_policy<T>(
     if matches!(result, Ok(_) | Err(ServiceError::Refused { .. })) {
         let stored = shard.with_machine(|machine| denied_in(machine, kind, name));
         let stored = stored.map_err(|error| ServiceError::from(error).after_change())?;
-        if stored != listed {
-            require_tls(service, kind, name, stored).await.map_err(ServiceError::after_change)?;
+        if stored.unwrap_or(0) != listed {
+            let copied = Box::pin(copy_to_directory(leader, kind, name)).await;
+            copied.map_err(ServiceError::after_change)?;
         }
     }
     result
+}
+
+/// Makes the directory demand exactly what the stored policy does. Does nothing if the queue or
+/// topic is in another shard, because only that shard knows its policy.
+async fn copy_to_directory(
+    leader: ShardLeader<'_>,
+    kind: NameKind,
+    name: &str,
+) -> ServiceResult<()> {
+    // The read is linearizable, because a deposed leader can refuse a change too.
+    let stored = leader.shard.read(|view| denied_in(view.machine, kind, name)).await?;
+    if stored.is_none() && !owns_name(leader, kind, name).await? {
+        return Ok(());
+    }
+
+    require_tls(leader.service, kind, name, stored.unwrap_or(0)).await
+}
+
+/// Whether a queue or topic that this shard does not have cannot be in another shard either.
+async fn owns_name(leader: ShardLeader<'_>, kind: NameKind, name: &str) -> ServiceResult<bool> {
+    let has_migration = leader.shard.with_machine(|machine| {
+        machine.migrated_to(name).is_some() || machine.incoming_queue_id(name).is_some()
+    })?;
+    if kind == NameKind::Queue && has_migration {
+        return Ok(false);
+    }
+
+    match leader.service.router().resolve_fresh(kind, name).await {
+        Ok(route) => Ok(route.shard.id() == leader.shard.id()),
+        Err(error) if error.is_missing() => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 /// Stores in the directory which permissions on a queue or topic need TLS, as a bit set.
@@ -75,18 +110,14 @@ pub(in crate::service) fn denied_by<'a>(
     Ok(denials.without_tls)
 }
 
-/// What the stored policy of a queue or topic denies without TLS, as a bit set.
-fn denied_in(machine: &QueueMachine, kind: NameKind, name: &str) -> u8 {
-    match stored_policy(machine, kind, name) {
-        Some(policy) => Denials::of(policy).without_tls,
-        None => 0,
-    }
-}
-
-fn stored_policy<'a>(machine: &'a QueueMachine, kind: NameKind, name: &str) -> Option<&'a String> {
+/// What the stored policy of a queue or topic denies without TLS, as a bit set. Returns `None` if
+/// the queue or topic is not in this shard.
+fn denied_in(machine: &QueueMachine, kind: NameKind, name: &str) -> Option<u8> {
     let metadata = match kind {
         NameKind::Queue => &machine.attributes(machine.queue_id(name)?)?.metadata,
         NameKind::Topic => &machine.topic_attributes(machine.topic_id(name)?)?.metadata,
     };
-    metadata.entries().get(policy_key(kind))
+
+    let policy = metadata.entries().get(policy_key(kind));
+    Some(policy.map_or(0, |policy| Denials::of(policy).without_tls))
 }
