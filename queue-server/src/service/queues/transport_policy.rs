@@ -11,6 +11,7 @@ use crate::config::Protection;
 use crate::service::access::resource_policy::{Denials, policy_key};
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::parts::router::DIRECTORY_TIMEOUT;
 use crate::service::state::QueueService;
 
 /// Runs `change`, which creates, changes or deletes a queue or topic. `denied` is what the policy that it
@@ -29,8 +30,12 @@ pub(in crate::service) async fn keeping_tls_policy<T>(
 
     let directory = service.router().directory()?;
     let mut listed = directory.with_machine(|machine| machine.needs_tls(kind, name))?;
+    let before = shard.with_machine(|machine| denied_in(machine, kind, name))?;
     if denied != 0 {
-        listed |= denied;
+        // The local directory may lack a denial, which this write must not remove.
+        let current =
+            directory.read_via_leader(DIRECTORY_TIMEOUT, |view| view.machine.needs_tls(kind, name));
+        listed = denied | current.await.map_err(ServiceError::not_applied)?;
         require_tls(service, kind, name, listed).await.map_err(ServiceError::not_applied)?;
     }
 
@@ -40,7 +45,9 @@ pub(in crate::service) async fn keeping_tls_policy<T>(
     if matches!(result, Ok(_) | Err(ServiceError::Refused { .. })) {
         let stored = shard.with_machine(|machine| denied_in(machine, kind, name));
         let stored = stored.map_err(|error| ServiceError::from(error).after_change())?;
-        if stored.unwrap_or(0) != listed {
+        let stored = stored.unwrap_or(0);
+        // Without a new denial, `listed` is from the local directory, which may be stale.
+        if stored != listed || (denied == 0 && stored != before.unwrap_or(0)) {
             let copied = Box::pin(copy_to_directory(leader, kind, name)).await;
             copied.map_err(ServiceError::after_change)?;
         }
