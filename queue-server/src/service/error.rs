@@ -244,6 +244,17 @@ impl ServiceError {
         }
     }
 
+    /// As [`Self::after_change`], but a refusal becomes "unknown" too. It is for calls that make
+    /// several independent changes, of which some are done.
+    pub(in crate::service) fn after_partial_change(self) -> Self {
+        match self {
+            Self::Refused { text, .. } => {
+                Self::unknown(format!("a part of the change may have been made, and then: {text}"))
+            }
+            error => error.after_change(),
+        }
+    }
+
     /// The error for a client that cannot reach the leader itself.
     pub(crate) fn without_leader(mut self) -> Self {
         match &mut self {

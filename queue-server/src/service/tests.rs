@@ -553,6 +553,42 @@ async fn a_stale_route_does_not_report_a_live_queue_or_topic_as_missing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_change_of_flows_that_one_shard_has_made_is_not_reported_as_refused() {
+    let node = TestNode::start_with_shards(2).await;
+    let pair = service::pair("AKIDa", "secret", vec![tercet_queue_directory::Grant::everything()]);
+    let keys = Arc::new(service::KeyRing::of(vec![pair]));
+    let creator = keys.authenticate(Origin::LOCAL, "AKIDa", |_| true).expect("the pair exists");
+
+    // The first two queues are placed in different shards.
+    for queue in ["paused", "running", "dead"] {
+        node.create(queue, QueueAttributes::default()).await;
+    }
+    for queue in ["paused", "running"] {
+        let count = DeadLetterCount::Received.into();
+        let dead_letter = Some(DeadLetterPolicy { queue: "dead".to_owned(), count, max_times: 3 });
+        let set = SetQueueAttributesRequest {
+            queue: queue.to_owned(),
+            attributes: Some(QueueAttributes { dead_letter, ..Default::default() }),
+            ..Default::default()
+        };
+        node.service.call(&creator, set).await.expect("the policy is valid");
+    }
+    let change = FlowChange::Pause.into();
+    node.run(ChangeFlowsRequest { source: "paused".to_owned(), change, ..Default::default() })
+        .await;
+
+    // Only a flow that is paused can be deleted.
+    let change = FlowChange::Delete.into();
+    let delete = ChangeFlowsRequest { creator: "AKIDa".to_owned(), change, ..Default::default() };
+    let first = node.service.call(&creator, delete.clone()).await;
+    assert_eq!(node.run(ListFlowsRequest::default()).await.flows.len(), 1);
+    assert!(matches!(first, Err(service::ServiceError::Unknown { .. })), "{first:?}");
+
+    let second = node.service.call(&creator, delete).await;
+    assert!(second.is_err_and(|error| error.is(ServiceRefusal::FieldUnusable)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_has_no_status_until_its_shards_are_open() {
     let (node, config) = TestNode::starting();
     assert!(status(&node.service).is_err());

@@ -12,8 +12,8 @@ use tercet_queue_core::{
 use tercet_replica::View;
 
 use super::list::{FlowKind, ShardFlow, is_made_by, of_shard};
-use crate::service::error::{ServiceRefusal, ServiceResult};
-use crate::service::leader::forwarding::{in_all_shards, in_shard};
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::leader::forwarding::in_shard;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::state::QueueService;
 use crate::service::topics::subscriptions::begin_change;
@@ -36,8 +36,8 @@ pub(in crate::service) async fn change_flows(
     let replies = join_all(shards.into_iter().map(|shard| in_shard(service, shard, &call))).await;
 
     let mut sources = Vec::new();
-    for reply in replies {
-        sources.extend(reply?.sources);
+    for reply in collect_parts(replies, |reply| !reply.sources.is_empty())? {
+        sources.extend(reply.sources);
     }
     if sources.is_empty() && !call.source.is_empty() {
         return Err(ServiceRefusal::FlowMissing.into());
@@ -66,10 +66,23 @@ pub(in crate::service) async fn change_flows_in(
 
     // One refusal must not keep the other flows running.
     let changes = commands.iter().map(|command| leader.propose_change(RequestId::NONE, command));
-    for result in join_all(changes).await {
-        result?;
-    }
+    collect_parts(join_all(changes).await, |_| true)?;
     Ok(ChangeFlowsReply { sources: selected.into_iter().map(|flow| flow.shown.source).collect() })
+}
+
+/// Collects the replies to the independent parts of one call. If a part has failed, the call fails
+/// with the first error. Its outcome is unknown if any other part may have changed something.
+fn collect_parts<T>(
+    results: Vec<ServiceResult<T>>,
+    is_change: impl Fn(&T) -> bool,
+) -> ServiceResult<Vec<T>> {
+    let may_have_changed = results.iter().any(|result| match result {
+        Ok(reply) => is_change(reply),
+        Err(error) => matches!(error, ServiceError::Unknown { .. }),
+    });
+
+    let replies: ServiceResult<Vec<T>> = results.into_iter().collect();
+    if may_have_changed { replies.map_err(ServiceError::after_partial_change) } else { replies }
 }
 
 fn selects(call: &ChangeFlowsRequest, flow: &Flow) -> bool {
@@ -122,7 +135,11 @@ pub(in crate::service) async fn cut_inflow(
     service: &QueueService,
     call: CutInflowRequest,
 ) -> ServiceResult<CutInflowReply> {
-    let replies = in_all_shards(service, &call).await?;
+    // The failure of one shard must not cancel the call to another, which may be cutting the flow.
+    let shards = service.router().shard_ids()?;
+    let replies = join_all(shards.into_iter().map(|shard| in_shard(service, shard, &call))).await;
+
+    let replies = collect_parts(replies, |reply| reply.cut > 0 && !call.dry_run)?;
     Ok(replies.into_iter().find(|reply| reply.cut > 0).ok_or(ServiceRefusal::InflowMissing)?)
 }
 
