@@ -121,17 +121,19 @@ pub(in crate::service) async fn grant_key(
     let before = find_key(service, &call.id).await?;
     let mut after = before.clone();
     after.regrant(grants.clone())?;
+    let by = caller.as_creator()?;
 
     // If permissions are taken away, the choice applies to the flows that needed them.
+    let mut has_paused = false;
     if !after.includes(&before) {
-        apply_choice(service, &call.id, choice, |flow| {
+        has_paused = apply_choice(service, &call.id, choice, |flow| {
             could_make(&before, flow) && !could_make(&after, flow)
         })
         .await?;
     }
 
-    let command = KeyCommand::Grant { id: call.id, grants, by: caller.as_creator()? };
-    change_key(service, command).await?;
+    let command = KeyCommand::Grant { id: call.id, grants, by };
+    change_key_after_choice(service, command, has_paused).await?;
     Ok(GrantKeyReply {})
 }
 
@@ -151,8 +153,8 @@ pub(in crate::service) async fn revoke_key(
     call: RevokeKeyRequest,
 ) -> ServiceResult<RevokeKeyReply> {
     find_key(service, &call.id).await?;
-    apply_choice(service, &call.id, call.flows(), |_| true).await?;
-    change_key(service, KeyCommand::Revoke { id: call.id }).await?;
+    let has_paused = apply_choice(service, &call.id, call.flows(), |_| true).await?;
+    change_key_after_choice(service, KeyCommand::Revoke { id: call.id }, has_paused).await?;
     Ok(RevokeKeyReply {})
 }
 
@@ -166,12 +168,14 @@ pub(in crate::service) async fn update_role(
     let choice = call.flows();
     let before = find_key(service, &id).await?.trust.unwrap_or_default();
     let trust = changed_trust(service, before.clone(), call.trust.unwrap_or_default())?;
+    let by = caller.as_creator()?;
 
+    let mut has_paused = false;
     if !trust.includes(&before) {
-        apply_choice(service, &id, choice, |_| true).await?;
+        has_paused = apply_choice(service, &id, choice, |_| true).await?;
     }
 
-    change_key(service, KeyCommand::SetTrust { id, trust, by: caller.as_creator()? }).await?;
+    change_key_after_choice(service, KeyCommand::SetTrust { id, trust, by }, has_paused).await?;
     Ok(UpdateRoleReply {})
 }
 
@@ -221,6 +225,16 @@ async fn change_key(service: &QueueService, command: KeyCommand) -> ServiceResul
         DirectoryReply::KeyDone(result) => Ok(result?),
         other => Err(unexpected_reply(&other)),
     }
+}
+
+/// As [`change_key`]. If the call `has_paused` flows, its error must not say that nothing changed.
+async fn change_key_after_choice(
+    service: &QueueService,
+    command: KeyCommand,
+    has_paused: bool,
+) -> ServiceResult<()> {
+    let changed = change_key(service, command).await;
+    if has_paused { changed.map_err(ServiceError::after_partial_change) } else { changed }
 }
 
 fn random_text() -> String {

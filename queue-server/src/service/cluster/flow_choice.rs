@@ -22,16 +22,18 @@ pub(super) fn could_make(pair: &KeyPair, flow: &Flow) -> bool {
     RequiredPermission::routing(on_source, source_name(&flow.source), targets).check(pair).is_ok()
 }
 
-/// Applies a choice to the affected flows of `creator`. Refuses: `FlowsUndecided`.
+/// Applies a choice to the affected flows of `creator`. Returns whether it has paused any.
+///
+/// Refuses: `FlowsUndecided`. After the first pause, every error has an unknown outcome.
 pub(super) async fn apply_choice(
     service: &QueueService,
     creator: &str,
     choice: FlowChoice,
     is_affected: impl Fn(&Flow) -> bool,
-) -> ServiceResult<()> {
+) -> ServiceResult<bool> {
     // Keeping them needs no shard, so access can be revoked while one is down.
     if choice == FlowChoice::Keep {
-        return Ok(());
+        return Ok(false);
     }
 
     let mut flows = running_outbound_flows(service, creator).await.map_err(|error| {
@@ -44,12 +46,17 @@ pub(super) async fn apply_choice(
         return Err(undecided(creator, &flows));
     }
 
+    let mut has_paused = false;
     for Flow { source, .. } in flows {
         let pause =
             ChangeFlowsRequest { source, change: FlowChange::Pause.into(), ..Default::default() };
-        change_flows(service, pause).await.map_err(ServiceError::after_change)?;
+        match change_flows(service, pause).await {
+            Ok(_) => has_paused = true,
+            Err(error) if has_paused => return Err(error.after_partial_change()),
+            Err(error) => return Err(error),
+        }
     }
-    Ok(())
+    Ok(has_paused)
 }
 
 fn undecided(creator: &str, flows: &[Flow]) -> ServiceError {
