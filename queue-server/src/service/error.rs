@@ -255,6 +255,17 @@ impl ServiceError {
         }
     }
 
+    /// Adds to a refusal which of the `count` messages of a call has caused it. `index` counts
+    /// from 0, and the text from 1.
+    pub(in crate::service) fn for_message(self, index: usize, count: usize) -> Self {
+        match self {
+            Self::Refused { number, text } if count > 1 => {
+                Self::Refused { number, text: format!("message {} of {count}: {text}", index + 1) }
+            }
+            error => error,
+        }
+    }
+
     /// The error for a client that cannot reach the leader itself.
     pub(crate) fn without_leader(mut self) -> Self {
         match &mut self {

@@ -75,9 +75,11 @@ impl SendBatch {
         messages: impl ExactSizeIterator<Item = NewMessage>,
     ) -> ServiceResult<()> {
         let key = IdempotencyKey::parse(&call.idempotency_key)?;
-        let mut converted = Vec::with_capacity(messages.len());
-        for message in messages {
-            converted.push(new_message(message, is_fifo(&call.queue))?);
+        let count = messages.len();
+        let mut converted = Vec::with_capacity(count);
+        for (index, message) in messages.enumerate() {
+            let message = new_message(message, is_fifo(&call.queue)).map_err(ServiceError::from);
+            converted.push(message.map_err(|error| error.for_message(index, count))?);
         }
 
         self.message_count += converted.len();

@@ -43,9 +43,12 @@ pub(in crate::service) async fn publish_in(
     };
 
     let is_fifo = is_fifo(&call.topic);
-    let mut messages = Vec::with_capacity(call.messages.len());
-    for message in call.messages {
-        messages.push(convert::publication(message, content_dedup, is_fifo)?);
+    let count = call.messages.len();
+    let mut messages = Vec::with_capacity(count);
+    for (index, message) in call.messages.into_iter().enumerate() {
+        let message =
+            convert::publication(message, content_dedup, is_fifo).map_err(ServiceError::from);
+        messages.push(message.map_err(|error| error.for_message(index, count))?);
     }
     check_notification_sizes(leader, topic, &messages)?;
 
