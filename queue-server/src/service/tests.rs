@@ -197,6 +197,33 @@ async fn a_page_of_large_messages_fits_into_a_reply() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_subscription_cannot_be_changed_to_a_queue_without_a_name() {
+    let node = TestNode::start().await;
+    node.create("q", QueueAttributes::default()).await;
+    node.run(CreateTopicRequest { topic: "t".to_owned(), ..Default::default() }).await;
+    let to_queue = |queue: &str| Subscription {
+        endpoint: Some(subscription::Endpoint::Queue(queue.to_owned())),
+        ..Default::default()
+    };
+    let subscribe = SubscribeRequest {
+        topic: "t".to_owned(),
+        name: "s".to_owned(),
+        subscription: Some(to_queue("q")),
+        ..Default::default()
+    };
+    node.run(subscribe).await;
+
+    let set = SetSubscriptionRequest {
+        topic: "t".to_owned(),
+        name: "s".to_owned(),
+        subscription: Some(to_queue("")),
+        ..Default::default()
+    };
+    let reply = node.service.call(&Caller::keyless("test", Origin::LOCAL), set).await;
+    assert_eq!(reply.err(), Some(Refusal::EndpointInvalid.into()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_fifo_name_switches_on_deduplication_and_group_batches() {
     let node = TestNode::start().await;
     for (name, dedup_window_s, expected) in

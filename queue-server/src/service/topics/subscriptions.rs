@@ -533,7 +533,7 @@ pub(in crate::service) async fn begin_change(
     Ok(Some(service.matchers().begin_change(shard.id(), topic).await))
 }
 
-/// Checks the fields of a subscription. Refuses: `FieldUnusable`.
+/// Checks the fields of a subscription. Refuses: `FieldUnusable`, `EndpointInvalid`.
 fn checked_subscription(subscription: Option<Subscription>) -> ServiceResult<Subscription> {
     let wire = subscription.unwrap_or_default();
 
@@ -549,6 +549,11 @@ fn checked_subscription(subscription: Option<Subscription>) -> ServiceResult<Sub
     }
     if i32::from(wire.filter_scope()) != wire.filter_scope {
         return Err(unknown_value("filter_scope"));
+    }
+
+    // A change would take an empty name for an absent endpoint, and keep the old one.
+    if matches!(&wire.endpoint, Some(Endpoint::Queue(queue)) if queue.is_empty()) {
+        return Err(Refusal::EndpointInvalid.into());
     }
 
     delivery_policy::of_subscription(&wire.metadata).map_err(invalid_delivery_policy)?;
