@@ -643,6 +643,22 @@ async fn a_change_of_flows_that_one_shard_has_made_is_not_reported_as_refused() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_file_of_data_keys_that_cannot_be_read_is_not_replaced() {
+    let (test_node, config) = TestNode::starting();
+    let node = test_node.service.node();
+    node.open_shards(&config).await.expect("the shards open");
+    let file = config.data.join("data-keys");
+    std::os::unix::fs::symlink(&file, &file).expect("a link to itself can be made");
+
+    tercet_runtime::spawn(service::DataKeyKeeper::new(Arc::clone(node), &config.data).run());
+    // Each attempt waits for the first key.
+    let has_key = async { while node.data_keys.sealer().await.is_err() {} };
+    timeout(Duration::from_secs(30), has_key).await.expect("the node gets a data key");
+
+    assert!(file.is_symlink());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_has_no_status_until_its_shards_are_open() {
     let (node, config) = TestNode::starting();
     assert!(status(&node.service).is_err());

@@ -3,6 +3,7 @@
 //! Each node also has the wrapped keys in a file. So it can read its messages before the directory has a
 //! leader. And if the directory was recovered from a replica that lacks a key, the node can restore that key.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,13 +48,23 @@ pub(crate) struct DataKeyKeeper {
     revision: Option<u64>,
     /// Whether the file has keys that this node could not unwrap.
     has_foreign_file: bool,
+    /// Whether an IO error has kept the node from reading the file at its start. The file is then
+    /// not replaced, because it may have a key that the directory has lost.
+    has_unread_file: bool,
 }
 
 impl DataKeyKeeper {
     /// Loads the keys that the node had when it stopped.
     pub(crate) fn new(node: Arc<Node>, data: &Path) -> Self {
         let file = data.join(FILE);
-        let text = read_file(&file).ok().flatten().unwrap_or_default();
+        let read = read_file(&file).inspect_err(|error| {
+            let file = file.display();
+            tracing::warn!(%file, %error, "cannot read the data keys; using the directory's");
+        });
+        // A damaged file is of no use, and is replaced.
+        let has_unread_file =
+            read.as_ref().is_err_and(|error| error.kind() != ErrorKind::InvalidData);
+        let text = read.ok().flatten().unwrap_or_default();
         let saved: Vec<WrappedKey> = text.lines().filter_map(parse_line).collect();
 
         // If this node has missed a rotation of the cluster key, it can unwrap only the directory's copies.
@@ -62,7 +73,7 @@ impl DataKeyKeeper {
             node.data_keys.activate(newest.id);
         }
 
-        Self { node, file, revision: None, has_foreign_file }
+        Self { node, file, revision: None, has_foreign_file, has_unread_file }
     }
 
     /// Runs for as long as the node has the right cluster key.
@@ -160,7 +171,8 @@ impl DataKeyKeeper {
         self.revision = Some(stored.revision);
 
         let text: String = stored.keys.iter().map(format_line).collect();
-        if read_file(&self.file).ok().flatten().as_ref() != Some(&text)
+        if !self.has_unread_file
+            && read_file(&self.file).ok().flatten().as_ref() != Some(&text)
             && let Err(error) = replace_file(&self.file, &text)
         {
             tracing::warn!(%error, "cannot save the data keys; the directory has them");
