@@ -161,7 +161,12 @@ pub(in crate::service) async fn state_hash(
     });
 
     let hashes = hashes.await.map_err(ServiceError::unknown)?;
-    let hashes = hashes.map_err(|reason| ServiceRefusal::ShardNotFound.because(reason))?;
+    let hashes = hashes.map_err(|error| match error {
+        ShardError::NotOpen(_) | ShardError::NonMember => {
+            ServiceRefusal::ShardNotFound.because(error)
+        }
+        _ => ServiceError::not_applied(error),
+    })?;
     Ok(StateHashReply { hashes })
 }
 
