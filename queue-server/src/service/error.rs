@@ -1,8 +1,9 @@
 //! Why a call to the service failed. Each protocol maps these errors to its own.
 //!
-//! Invariant: a call that may have been applied fails with [`ServiceError::Unknown`], and only such
-//! a call does. The exception is a call of several steps, such as a long rewind:
-//! if a later step is refused, the call may return that refusal, and earlier steps remain.
+//! Invariant: a call that may have been applied, fully or in part, fails with
+//! [`ServiceError::Unknown`]. The exception is a call whose steps build on each other, such as a
+//! long rewind. If a later step is refused, the call may return that refusal, and the earlier steps
+//! remain.
 
 use std::time::Duration;
 
@@ -174,7 +175,8 @@ pub(crate) fn ensure_any_success<'a>(
         return Ok(());
     }
 
-    // The highest number wins, so that "the decision is unknown" cannot hide "it conflicts with another".
+    // The refusal with the highest number is returned. So "the decision is unknown" cannot hide "it
+    // conflicts with another".
     let Some((refusal, text)) = results.max() else { return Ok(()) };
     let number = u16::try_from(refusal).map_err(ServiceError::unknown)?;
     Err(ServiceError::Refused { number, text: text.clone() })
@@ -266,7 +268,8 @@ impl ServiceError {
         }
     }
 
-    /// The error for a client that cannot reach the leader itself.
+    /// Removes the leader's address from the error, for a client that cannot connect to the leader
+    /// itself.
     pub(crate) fn without_leader(mut self) -> Self {
         match &mut self {
             Self::NotLeader { leader } => *leader = None,
@@ -403,7 +406,8 @@ impl From<ReadError> for ServiceError {
     }
 }
 
-/// The result of a read of rows. Both the read and the rows can fail.
+/// Combines the two errors of a read: the replica may be unable to serve it, or the rows may be
+/// unreadable.
 pub(super) fn flatten<T, E: Into<ServiceError>>(
     read: Result<Result<T, E>, ReadError>,
 ) -> ServiceResult<T> {

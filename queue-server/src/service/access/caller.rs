@@ -89,7 +89,8 @@ impl Caller {
         Some(Self { origin, ..self })
     }
 
-    /// Whose limits the caller shares. For a caller with a key pair or a role, this is its id.
+    /// The name under which the caller's rate limit and load are counted. For a caller with a key
+    /// pair or a role, this is its id.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
@@ -106,7 +107,7 @@ impl Caller {
         }
     }
 
-    /// What a flow or a key pair remembers of this caller. Refuses: `KeyWrong`.
+    /// This caller, as it is recorded in a flow or a key pair that it creates. Refuses: `KeyWrong`.
     pub(in crate::service) fn as_creator(&self) -> ServiceResult<Creator> {
         let creator = self.with_pair(|pair| Creator {
             credential: pair.id.clone(),

@@ -52,7 +52,11 @@ fn derive(purpose: &str, key: &str) -> sha2::digest::Output<Sha256> {
 }
 
 impl ClusterKeys {
-    /// Reads the file of `--cluster-key`. A valid configuration lacks one only in a local cluster.
+    /// Reads the file of `--cluster-key`. Only a local cluster may run without one, and then gets
+    /// the well-known key.
+    ///
+    /// Fails if the file is unreadable, is open to other users, is inside the data directory, or
+    /// contains no valid key.
     pub(crate) fn read(config: &Config) -> Result<Self, KeyFileError> {
         let Some(file) = &config.cluster_key else { return Ok(LOCAL_CLUSTER_KEY.clone()) };
         let text = read_private(file)?;

@@ -56,7 +56,8 @@ pub(super) fn read_private(file: &Path) -> Result<String, KeyFileError> {
     std::fs::read_to_string(file).map_err(unreadable)
 }
 
-/// Reads the operator's pair, `AKID… SECRET`, which may do everything.
+/// Reads the operator's key pair, `AKID… SECRET`, which has all permissions. Fails if the file is
+/// unreadable, is open to other users, or contains no such pair.
 pub(crate) fn read_operator_key(file: &Path) -> Result<KeyPair, KeyFileError> {
     let text = read_private(file)?;
     let words: Vec<&str> = text.split_whitespace().collect();

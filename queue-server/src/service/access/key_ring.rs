@@ -211,7 +211,8 @@ impl KeyRing {
         Ok(roles?)
     }
 
-    /// Whom the role `id` trusts.
+    /// The trust policy of the role `id`. Fails with `Unknown` if there is no such role, and with
+    /// `NotReady` if the directory cannot be read.
     pub(crate) fn trust_of(&self, id: &str) -> Result<Trust, KeyError> {
         self.with_pair(id, |pair, _| pair.trust.clone())?.ok_or(KeyError::Unknown)
     }

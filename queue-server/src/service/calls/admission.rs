@@ -13,7 +13,8 @@ use crate::service::error::ServiceError;
 use crate::service::parts::load_shedding::{CallClass, OVERLOADED};
 use crate::service::state::QueueService;
 
-/// Well below the shortest timeout of a client's attempt.
+/// The longest that a consumer's call waits for its turn. It is well below the shortest timeout of
+/// a client's attempt.
 const MAX_TURN_WAIT: Duration = Duration::from_secs(2);
 /// A receive reserves no turn that is further away than this, so deletes never queue behind many receives.
 const MAX_RECEIVE_TURN_WAIT: Duration = Duration::from_secs(1);

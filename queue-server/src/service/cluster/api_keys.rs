@@ -25,7 +25,7 @@ use crate::sns::ACCOUNT;
 /// The length of a secret, and of an id after its prefix `AKID`. Tencent Cloud uses the same
 /// length.
 const RANDOM_CHARS: usize = 32;
-/// Source: IAM.
+/// The default for the longest session of a role. Source: AWS IAM.
 const DEFAULT_SESSION_S: u32 = 3_600;
 
 pub(in crate::service) async fn create_key(
@@ -111,6 +111,8 @@ pub(in crate::service) async fn rotate_key(
     Ok(RotateKeyReply { secret: if is_role { String::new() } else { secret } })
 }
 
+/// Replaces the grants of a key pair or role. Refuses: `KeyMissing`, `FlowsUndecided`, and grants
+/// that are invalid.
 pub(in crate::service) async fn grant_key(
     service: &QueueService,
     call: GrantKeyRequest,
@@ -148,6 +150,7 @@ pub(in crate::service) async fn update_key(
     Ok(UpdateKeyReply {})
 }
 
+/// Deletes a key pair or role. Refuses: `KeyMissing`, `FlowsUndecided`.
 pub(in crate::service) async fn revoke_key(
     service: &QueueService,
     call: RevokeKeyRequest,

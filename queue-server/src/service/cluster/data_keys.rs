@@ -110,7 +110,8 @@ impl DataKeyKeeper {
         }
     }
 
-    /// Does nothing if the directory has one, or if another node is faster.
+    /// Generates the key that signs notifications, and stores it in the directory. Does nothing if
+    /// the directory already has one, or if another node stores one first.
     async fn add_signing_key(&self, directory: &RaftGroup<DirectoryMachine>) -> ServiceResult<()> {
         if directory.with_machine(|it| it.data_keys().signing_key.is_some())? {
             return Ok(());
@@ -147,7 +148,9 @@ impl DataKeyKeeper {
             let read =
                 directory.read_via_leader(DIRECTORY_TIMEOUT, |it| it.machine.data_keys().clone());
             stored = read.await?;
-            // A new first key would replace what may be the last copy of the old ones.
+            // If the directory has no keys and the file has some that this node cannot unwrap, the
+            // node stops. A new first key would overwrite the file, which may be the last copy of
+            // the old keys.
             if !keys.learn(&stored.keys) || (stored.keys.is_empty() && self.has_foreign_file) {
                 return Ok(Err(WrongClusterKey));
             }

@@ -11,7 +11,7 @@ use crate::service::flows::changes::change_flows;
 use crate::service::flows::list::{running_outbound_flows, source_name};
 use crate::service::state::QueueService;
 
-/// The error travels in a header, so it names at most this many flows.
+/// The text of an error is sent in a gRPC header, so it names at most this many flows.
 const MAX_NAMED_FLOWS: usize = 8;
 
 /// Whether a key pair has the permissions with which a flow is made.
@@ -31,7 +31,7 @@ pub(super) async fn apply_choice(
     choice: FlowChoice,
     is_affected: impl Fn(&Flow) -> bool,
 ) -> ServiceResult<bool> {
-    // Keeping them needs no shard, so access can be revoked while one is down.
+    // To keep the flows, no shard has to be asked. So access can be revoked while a shard is down.
     if choice == FlowChoice::Keep {
         return Ok(false);
     }

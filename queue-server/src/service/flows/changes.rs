@@ -18,7 +18,10 @@ use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::state::QueueService;
 use crate::service::topics::subscriptions::begin_change;
 
-/// Changes one flow, or all outbound flows of a creator. Refuses: `FlowMissing` if the one flow does not exist.
+/// Changes one flow, or all outbound flows of a creator.
+///
+/// Refuses: `FlowMissing` if the one flow does not exist. If some flows may have changed, every
+/// error has an unknown outcome.
 pub(in crate::service) async fn change_flows(
     service: &QueueService,
     call: ChangeFlowsRequest,
@@ -64,7 +67,7 @@ pub(in crate::service) async fn change_flows_in(
         commands.extend(command_for(flow, call.change())?);
     }
 
-    // One refusal must not keep the other flows running.
+    // All commands are proposed, so that the refusal of one does not leave the other flows running.
     let changes = commands.iter().map(|command| leader.propose_change(RequestId::NONE, command));
     collect_parts(join_all(changes).await, |_| true)?;
     Ok(ChangeFlowsReply { sources: selected.into_iter().map(|flow| flow.shown.source).collect() })

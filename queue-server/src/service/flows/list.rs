@@ -19,7 +19,8 @@ const PAGE_SIZE: u32 = 1_000;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::service) enum FlowKind {
     Subscription,
-    /// It still delivers the messages that it has, and can no longer be changed.
+    /// A subscription that was removed. It still delivers its waiting messages, and can no longer
+    /// be changed.
     RemovedSubscription,
     DeadLetterPolicy,
     Redrive,
@@ -102,7 +103,8 @@ pub(in crate::service) async fn list_flows_in(
     Ok(ListFlowsReply { flows, next })
 }
 
-/// A flow as the owner of its `target` sees it, who learns only what it brings to that queue.
+/// A flow as it is shown to the owner of the queue `target`. Its other targets are hidden. An empty
+/// `target` hides nothing.
 fn as_seen_from(machine: &QueueMachine, flow: ShardFlow, target: &str) -> Flow {
     let mut shown = flow.shown;
     if target.is_empty() {

@@ -41,10 +41,10 @@ pub(in crate::service) const LEADER_TIMEOUT: Duration = Duration::from_millis(2_
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often an overdue call at this node checks whether the shard's writes have stalled.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The extra time that an overdue call gets, as long as they have not.
+/// The extra time that an overdue call gets while the shard's writes still make progress.
 const SLOW_LEADER_GRACE: Duration = Duration::from_secs(6);
-/// What remains of [`RESPONSE_TIMEOUT`] when [`LEADER_TIMEOUT`] is used up. So a call fails within five
-/// seconds.
+/// The timeout of a forwarded call that is sent after [`LEADER_TIMEOUT`] has run out. It is shorter
+/// than [`RESPONSE_TIMEOUT`], so that a call fails within five seconds.
 const LATE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a forwarded call still waits for a deposed leader. One that is alive answers by then.
 const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(100);
@@ -314,7 +314,8 @@ pub(super) fn needs_other_route(error: &ServiceError) -> bool {
     error.is_missing() || is_misrouted(error, None)
 }
 
-/// The error of a call of which an earlier attempt may have been applied.
+/// Makes the outcome of an error unknown, because an earlier attempt of the call may have been
+/// applied.
 pub(super) fn after_lost_answer(error: ServiceError) -> ServiceError {
     match error {
         ServiceError::Refused { text, .. } => {

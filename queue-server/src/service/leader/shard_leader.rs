@@ -114,7 +114,8 @@ impl ShardLeader<'_> {
         applied.inspect_err(|error| self.record_limit(command, error))
     }
 
-    /// Tells operators about the error of a command, if it means that a limit is reached.
+    /// Records the error of a command for the log and the health report, if it means that a limit
+    /// is reached.
     pub(in crate::service) fn record_limit(self, command: &Command, error: &ServiceError) {
         // Only for a receive does this refusal mean the limit on messages in flight.
         let is_receive =

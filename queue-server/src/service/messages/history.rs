@@ -309,8 +309,8 @@ pub(in crate::service) async fn rewind_in(
     }
 }
 
-/// Proposes the rounds of a rewind. It adds to `rewound` after each round, so that the caller knows the
-/// number of messages also after an error or a timeout.
+/// Proposes the rounds of a rewind. It adds to `rewound` after each round, so that the caller knows
+/// how many messages were restored even after an error or a timeout.
 async fn rewind_in_rounds(
     leader: ShardLeader<'_>,
     queue: QueueId,

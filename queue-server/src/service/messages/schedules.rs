@@ -74,7 +74,8 @@ fn message_for(
 
     let has_mode = message.attributes.iter().any(|attribute| attribute.name == UNIQUE_MODE);
     let mut message = new_message(message, is_fifo(queue))?;
-    // Otherwise a run could overlap with the one before it.
+    // By default the unique key is held until the message is deleted, so that a run cannot overlap
+    // with the one before it.
     if !has_mode && !message.unique_key.is_empty() {
         message.unique_mode = UniqueMode::UntilDeleted;
     }
@@ -214,7 +215,8 @@ pub(in crate::service) async fn run_schedule_in(
     leader.shard.check_disk_space().map_err(ServiceError::not_applied)?;
     let (schedule, now) = read_schedule(leader, queue, &call.name).await?;
 
-    // Due times are whole seconds. This run must not get the UUID of one.
+    // The UUID is derived from the time, and due times are whole seconds. This run avoids a whole
+    // second, so that its UUID differs from that of every scheduled run.
     let time = if now.0.is_multiple_of(1_000) { now.plus(1) } else { now };
 
     let messages = vec![message_for(&call.queue, wire_schedule(leader.service, &schedule)?, time)?];

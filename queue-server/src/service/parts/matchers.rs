@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use crate::service::error::{ServiceError, ServiceResult};
 
-/// A match that takes more steps than this, about 100 µs, begins again on the pool.
+/// Matching is stopped after this many steps, about 100 µs, and is started again on the pool.
 const MAX_INLINE_STEPS: usize = 4_096;
 /// Larger policies of a topic are compiled on the pool.
 const MAX_INLINE_POLICY_BYTES: usize = 4_096;
@@ -80,7 +80,8 @@ impl Matchers {
         Arc::clone(&self.entry(shard, topic).subscriptions).read_owned().await
     }
 
-    /// Waits until the subscriptions of a topic may change. Keep the guard until they have.
+    /// Takes the lock under which the subscriptions of a topic are changed. Keep the guard until
+    /// the change is applied.
     pub(in crate::service) async fn begin_change(
         &self,
         shard: ShardId,

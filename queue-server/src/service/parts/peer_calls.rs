@@ -38,7 +38,8 @@ pub(in crate::service) fn encode_call(
     with_header(&header, request)
 }
 
-/// Takes the header off a call. One with an unknown field is refused, as in [`decode_request`].
+/// Takes the header off a call. Fails as not applied if the header is malformed, and refuses one
+/// with an unknown field, as [`decode_request`] does.
 pub(in crate::service) fn decode_header(call: &mut Bytes) -> ServiceResult<ForwardedCall> {
     let length = prost::decode_length_delimiter(&mut *call).map_err(ServiceError::not_applied)?;
     if length > call.len() {

@@ -133,7 +133,8 @@ pub(in crate::service) async fn create_queue_in(
     }
 }
 
-/// Turns the result of a lookup into `refusal` if the queue or topic exists.
+/// Fails with `refusal` if a lookup has found the queue or topic, and succeeds if it is missing.
+/// Any other error of the lookup is passed on.
 pub(in crate::service) fn refuse_existing(
     lookup: ServiceResult<()>,
     refusal: Refusal,
@@ -184,7 +185,7 @@ async fn attribute_changes(
 
     changes.dead_letter_creator = match changes.dead_letter {
         Some(Some(_)) => Some(creator),
-        // A policy that is removed takes its creator with it.
+        // When the policy is removed, its creator is cleared too.
         Some(None) => Some(Creator::default()),
         None => None,
     };
@@ -335,6 +336,8 @@ pub(in crate::service) async fn get_attributes_in(
     }
 }
 
+/// Changes the attributes and overrides of a queue. A dry run only reports what the change would
+/// delete.
 pub(in crate::service) async fn set_queue_in(
     leader: ShardLeader<'_>,
     WithAuthor { call, author }: WithAuthor<SetQueueAttributesRequest>,
@@ -513,9 +516,12 @@ pub(crate) async fn check_local_leader(service: &QueueService, queue: &str) -> S
     Ok(())
 }
 
-/// Tells the directory that `queue` does not exist, so that it no longer counts against its quotas, and
-/// topics stop waiting for it. If this fails, the same happens a minute later, when the name is freed.
-/// `token` is the one that the name had before the call that has left it unused.
+/// Tells the directory that `queue` does not exist, so that it no longer counts against its quotas,
+/// and topics stop waiting for it. A failure is ignored, because the directory frees the name a
+/// minute later anyway.
+///
+/// `token` is the name's token from before the deletion or the failed creation. The directory
+/// ignores the report if the name has been assigned again since.
 pub(in crate::service) async fn report_unused(service: &QueueService, queue: &str, token: u64) {
     if check_queue_exists(service, queue).await.is_err_and(|error| error.is_missing()) {
         let command = DirectoryCommand::ReportUnused { name: queue.to_owned(), token };

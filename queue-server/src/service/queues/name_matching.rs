@@ -53,7 +53,7 @@ pub(crate) async fn match_name(
     choose_spelling(name, existing)
 }
 
-/// Like [`check_queue_exists`], for a topic.
+/// Fails with `QueueNotFound` unless the topic exists. Checks no permission.
 pub(crate) async fn check_topic_exists(service: &QueueService, topic: &str) -> ServiceResult<()> {
     at_leader(service, GetTopicRequest { topic: topic.to_owned() }).await.map(drop)
 }

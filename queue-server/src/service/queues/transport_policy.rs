@@ -14,8 +14,11 @@ use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::parts::router::DIRECTORY_TIMEOUT;
 use crate::service::state::QueueService;
 
-/// Runs `change`, which creates, changes or deletes a queue or topic. `denied` is what the policy that it
-/// sets denies; see [`denied_by`].
+/// Runs `change`, which creates, changes or deletes a queue or topic, and updates the directory to
+/// match. `denied` is what the new policy denies; see [`denied_by`].
+///
+/// Fails as `change` does. If the directory cannot be written, the call is not applied before the
+/// change, and has an unknown outcome after it.
 pub(in crate::service) async fn keeping_tls_policy<T>(
     leader: ShardLeader<'_>,
     kind: NameKind,
@@ -25,7 +28,8 @@ pub(in crate::service) async fn keeping_tls_policy<T>(
 ) -> ServiceResult<T> {
     let ShardLeader { service, shard } = leader;
 
-    // A concurrent change would find a new denial that is not stored yet, and remove it from the directory.
+    // Changes of one name run one at a time. Otherwise a second change could see a denial that is
+    // in the directory and not yet in the shard, and remove it.
     let _changing = service.name_locks().of(name).lock().await;
 
     let directory = service.router().directory()?;

@@ -240,7 +240,8 @@ async fn publish_options(
         })?;
     }
 
-    // The local directory may lag, so each of them is looked up. In doubt the message waits for its queue.
+    // The local directory may be stale, so each of these queues is looked up. If a lookup fails,
+    // the queue is assumed to exist, and the message waits for it.
     let lookups = elsewhere.iter().map(|(_, name)| find_shard(service, name));
     let shards = futures::future::join_all(lookups).await;
     for ((subscription, _), shard) in elsewhere.iter().zip(shards) {

@@ -253,8 +253,9 @@ async fn check_owner(
 
 /// Records in `changes` who has made them.
 ///
-/// The creator changes only with the endpoint. Otherwise any later change would hide who has diverted the
-/// messages. A guest who sets a filter pays for it.
+/// The creator is replaced only when the endpoint changes. Otherwise any later change would hide
+/// who has diverted the messages. If a guest sets a filter, the subscription counts against the
+/// limits of the guest's team.
 fn record_author(
     changes: &mut SubscriptionChanges,
     current: &SubscriptionAttributes,
@@ -321,7 +322,8 @@ pub(in crate::service) async fn answer_subscriber_in(
     let has_right_token = service.node().data_keys.decrypt(&current.secret).is_some_and(|secret| {
         links::token(&name, &secret, cancels).as_bytes().ct_eq(token.as_bytes()).into()
     });
-    // A subscription that an operator has named stays until an operator removes it.
+    // A subscriber can cancel only a subscription with a generated name. One that an operator has
+    // named must be removed by an operator.
     let may_cancel = sns::is_random_uuid(&name) && !is_protected && current.state != State::Pending;
     let has_links =
         current.is_of_sns() && matches!(current.endpoint, SubscriptionEndpoint::Http { .. });
@@ -521,7 +523,8 @@ fn stored_secret(
     }
 }
 
-/// Waits until the subscriptions of a topic may change. Keep the result until they have.
+/// Takes the lock under which the subscriptions of a topic are changed. Keep the guard until the
+/// change is applied. Returns `None` if this shard has no such topic.
 pub(in crate::service) async fn begin_change(
     leader: ShardLeader<'_>,
     topic: &str,

@@ -18,11 +18,12 @@ const KEY_WARNING_MS: u64 = 30 * DAY_MS;
 const KEY_CRITICAL_MS: u64 = 7 * DAY_MS;
 /// A key pair counts as in use if it was used within this time. That covers a monthly job.
 const KEY_IN_USE_MS: u64 = 35 * DAY_MS;
-/// The same for a former secret. That covers a daily job.
+/// A former secret counts as in use if it was used within this time. That covers a daily job.
 const SECRET_IN_USE_MS: u64 = DAY_MS + HOUR_MS;
 /// There is a warning this long before a former secret expires.
 const SECRET_WARNING_MS: u64 = 3 * DAY_MS;
-/// Something short-lived becomes urgent only in the last of this many parts of its lifetime.
+/// A lifetime is divided into this many parts. Something short-lived becomes urgent only in the
+/// last of them.
 const LIFE_PARTS: u64 = 4;
 
 pub(super) fn key_pairs(node: &Node) -> Vec<Problem> {

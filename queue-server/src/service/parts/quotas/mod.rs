@@ -57,9 +57,9 @@ struct Meter {
     quota: Quota,
     /// The stored bytes of each shard that this node leads, when they were last measured.
     stored_bytes: BTreeMap<ShardId, u64>,
-    /// Those of all other shards.
+    /// The stored bytes of all other shards together.
     other_bytes: u64,
-    /// The bytes that this node has admitted since.
+    /// The bytes that this node has admitted since that measurement.
     admitted_bytes: u64,
     /// The messages that this node has admitted since its last report.
     own_sends: u64,
@@ -71,7 +71,8 @@ struct Meter {
     /// reported, so it may be in debt.
     tokens: f64,
     refilled: Instant,
-    /// The sends of all nodes since `rate_since`, and their rate before that.
+    /// The sends of all nodes since `rate_since`. `sends_per_s` is the rate of the period before
+    /// that.
     recent_sends: u64,
     rate_since: Instant,
     sends_per_s: u64,

@@ -63,8 +63,8 @@ impl Turns {
 }
 
 impl Turn {
-    /// Waits for the party's earlier creations. Keep the guard from the check of a creation to its
-    /// reply, so that the next check counts it.
+    /// Waits until the party's earlier creations have their replies. Keep the guard from the check
+    /// of the team's share until the reply, so that the next check counts this creation.
     pub(super) async fn begin_creation(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.creating).lock_owned().await
     }
