@@ -4,6 +4,7 @@
 //! the sends of a producer stay in their order. A call that waits, for an fsync or a message, does
 //! not delay the others.
 
+use std::fmt::Display;
 use std::future::pending;
 use std::sync::Arc;
 
@@ -100,7 +101,7 @@ async fn serve(
                 }
                 Ok(None) => is_open = false,
                 // The client must not wait for the long polls before it repeats its other calls.
-                Err(error) => return replies.end(Status::unavailable(error.to_string())).await,
+                Err(status) => return replies.end(status).await,
             },
         }
     }
@@ -115,29 +116,38 @@ struct ChargedRequest {
 }
 
 impl ChargedRequest {
-    fn decode(message: ChargedMessage) -> Option<Self> {
+    fn decode(message: ChargedMessage) -> Result<Self, Status> {
         let field_check = message.check_fields();
-        let (request, permit) = message.decode().ok()?;
-        Some(Self { request, permit, field_check })
+        let (request, permit) = message.decode().map_err(|error| unreadable_request(&error))?;
+        Ok(Self { request, permit, field_check })
     }
 }
 
-/// Reads the next request once the reply channel has `slots` free slots, which is the stream's backpressure.
-/// Returns `None` if no more can be read; the client then repeats the unanswered calls on a new stream.
+/// The status that ends a stream whose next request cannot be read. It applies to all unanswered
+/// calls, and some of those may have been applied, so its outcome is unknown.
+fn unreadable_request(cause: &impl Display) -> Status {
+    outcome::unknown(&format!("a request of the stream cannot be read: {cause}"), Hint::default())
+}
+
+/// Reads the next request once the reply channel has `slots` free slots, which is the stream's
+/// backpressure. Returns `None` if the client has closed its side, is gone, or reads no replies.
+///
+/// Fails if the request is malformed, incomplete or too large, or exceeds the memory budget. The
+/// client then repeats the unanswered calls on a new stream.
 async fn next_request(
     requests: &mut RequestMessages,
     replies: &mut ReplySender<ChargedReply>,
     slots: usize,
-) -> Result<Option<ChargedRequest>, BodyError> {
+) -> Result<Option<ChargedRequest>, Status> {
     if !replies.has_capacity(slots) && !requests.read_during(replies.wait_for_capacity(slots)).await
     {
         return Ok(None);
     }
 
     match requests.next().await {
-        Some(Ok(message)) => Ok(ChargedRequest::decode(message)),
-        Some(Err(error @ BodyError::BudgetExhausted)) => Err(error),
-        Some(Err(_)) | None => Ok(None),
+        Some(Ok(message)) => ChargedRequest::decode(message).map(Some),
+        Some(Err(error)) => Err(unreadable_request(&error)),
+        None => Ok(None),
     }
 }
 
@@ -227,9 +237,46 @@ async fn call_service(client: &StreamClient, call: Option<Call>) -> Result<Outco
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use tercet_net::MessageLimits;
     use tercet_proto::queue::v1::{Message, MessageAttribute, ReceiveReply};
 
     use super::*;
+    use crate::service::Origin;
+    use crate::service::test_node::TestNode;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_request_that_cannot_be_read_ends_the_stream_with_an_unknown_outcome() {
+        let (node, _) = TestNode::starting();
+        for (frame, budget_bytes, cause) in [
+            (vec![0_u8, 0, 0, 0, 1, 0xff], 1 << 20, "decode"),
+            (vec![0, 0, 0, 0, 9, 1], 1 << 20, "cut off"),
+            (vec![0, 1, 0, 0, 0], 1 << 20, "too large"),
+            (vec![1, 0, 0, 0, 0], 1 << 20, "compressed"),
+            (vec![0, 0, 0, 0, 2, 8, 1], 1, "too many request bytes"),
+        ] {
+            let client = StreamClient {
+                service: node.service.clone(),
+                caller: Caller::keyless("test", Origin::LOCAL),
+                routing: Routing::Forward,
+                long_calls: LongCalls::new(1),
+                connection: None,
+            };
+            let limits = MessageLimits {
+                budget: Budget::new(budget_bytes),
+                message_type: None,
+                max_bytes: 1_024,
+                timeout: Duration::from_secs(30),
+            };
+            let requests = RequestMessages::new(frame.into(), limits);
+
+            let end = exchange(client, &Budget::new(1 << 20), requests).next().await;
+            let Some(Err(status)) = end else { panic!("{cause}: the stream ends with {end:?}") };
+            assert!(status.message().contains(cause), "{status:?}");
+            assert!(matches!(outcome::outcome_of(&status), outcome::Outcome::Unknown(_)));
+        }
+    }
 
     #[tokio::test]
     async fn attributes_of_unread_messages_count_against_the_budget() {
