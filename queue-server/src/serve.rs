@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, OptionFuture};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use tercet_admin::NodeKind;
 use tercet_backup::{BackupKeys, check_before_restore};
-use tercet_net::{ConnectionLimiter, TcpListener};
+use tercet_net::{ConnectionLimiter, Shutdown, TcpListener};
 use tercet_queue_directory::KeyPair;
 use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
@@ -19,6 +20,7 @@ use tercet_replica::{
 use tercet_telemetry::MetricsAccess;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
+use tokio::task::{JoinError, JoinHandle};
 
 use crate::api::{
     Audience, CallAuthentication, Chaos, Cmq, CmqHttp, Console, GrpcServerError, Guard, HttpApi,
@@ -78,6 +80,9 @@ pub(crate) enum RunError {
     /// The gRPC server has failed.
     #[error("the gRPC server has failed: {0}")]
     Server(GrpcServerError),
+    /// The task that accepts the connections of this protocol has ended, for example by a panic.
+    #[error("the {0} listener has ended unexpectedly; start the node again")]
+    ListenerEnded(&'static str),
     /// A write or an fsync has failed. The process must exit at once, without a clean stop.
     #[error("the replica has failed, and its last writes may not be on disk: {0}")]
     Failed(String),
@@ -248,25 +253,20 @@ pub(crate) async fn serve(
     // HTTP and TCP serve from here on, so the node answers its probes while it starts.
     let cmq = Cmq { service: service.clone(), tcp_addresses: config.tcp_routes() };
     let http_api = new_http_api(&config, &cmq, &keys, federation, metrics_access, routes, chaos);
-    if let Some(tcp) = tcp {
-        tercet_runtime::spawn(serve_tcp(
-            tcp,
-            tls_listeners.tcp.clone(),
-            limiter.clone(),
-            cmq,
-            keys,
-        ));
-    }
+    let tcp_task = tcp.map(|tcp| {
+        tercet_runtime::spawn(serve_tcp(tcp, tls_listeners.tcp.clone(), limiter.clone(), cmq, keys))
+    });
 
     let http_served =
         http_api.serve(http, tls_listeners.http.clone(), limiter.clone(), node.shutdown().clone());
-    tercet_runtime::spawn(OptionFuture::from(http_opened).then(|_| http_served));
+    let http_task = tercet_runtime::spawn(OptionFuture::from(http_opened).then(|_| http_served));
 
     // A restore can take hours. gRPC starts only afterwards, so that no peer reaches the node meanwhile.
     if let Some(backup) = &config.restore {
         restore(&replica, backup, &backup_keys, &config).await?;
     }
-    let grpc_server = start_grpc(&service, authentication, grpc, public_grpc, &limiter, &stopped);
+    let mut grpc_tasks =
+        start_grpc(&service, authentication, grpc, public_grpc, &limiter, &stopped);
 
     let serve = async {
         node.open_shards(&config).await?;
@@ -291,15 +291,40 @@ pub(crate) async fn serve(
         served = serve => served?,
         wrong = data_key_keeper.run() => return Err(wrong.into()),
         reason = replica.failed() => return Err(RunError::Failed(reason)),
+        error = watch_listeners(http_task, tcp_task, node.shutdown()) => return Err(error),
+        Some(ended) = grpc_tasks.next() => return Err(grpc_failure(ended)),
     }
 
     replica.stop().await;
     stop.send_replace(true);
-    match tokio::time::timeout(STOP_GRACE, grpc_server).await {
-        Ok(result) => result.map_err(RunError::Server),
+    match tokio::time::timeout(STOP_GRACE, grpc_tasks.collect::<Vec<_>>()).await {
+        Ok(ends) => ends.into_iter().flatten().try_for_each(|end| end.map_err(RunError::Server)),
         // Streams that clients keep open end with the process.
         Err(_) => Ok(()),
     }
+}
+
+/// Completes if the listener of HTTP or of CMQ's TCP protocol ends before the shutdown closes it.
+/// Otherwise the node would go on leading its shards while its clients cannot connect.
+async fn watch_listeners(
+    http_task: JoinHandle<()>,
+    tcp_task: Option<JoinHandle<()>>,
+    shutdown: &Shutdown,
+) -> RunError {
+    let protocol = tokio::select! {
+        _ = http_task => "HTTP",
+        Some(_) = OptionFuture::from(tcp_task) => "TCP",
+    };
+
+    if shutdown.is_closing() {
+        return std::future::pending().await;
+    }
+    RunError::ListenerEnded(protocol)
+}
+
+/// The error for a gRPC server that has ended before it was told to stop.
+fn grpc_failure(ended: Result<Result<(), GrpcServerError>, JoinError>) -> RunError {
+    ended.ok().and_then(Result::err).map_or(RunError::ListenerEnded("gRPC"), RunError::Server)
 }
 
 /// Puts together the protocols of the HTTP listener.
@@ -344,7 +369,7 @@ fn start_maintenance(service: &QueueService, config: &Config) {
     tercet_runtime::spawn(node_replacement::run(service.clone(), replace_after));
 }
 
-/// Starts a gRPC server on each listener. The returned future waits for their ends.
+/// Starts a gRPC server on each listener. Returns their tasks.
 fn start_grpc(
     service: &QueueService,
     authentication: CallAuthentication,
@@ -352,7 +377,7 @@ fn start_grpc(
     public_listener: Option<TcpListener>,
     limiter: &ConnectionLimiter,
     stopped: &watch::Receiver<bool>,
-) -> impl Future<Output = Result<(), GrpcServerError>> + use<> {
+) -> FuturesUnordered<JoinHandle<Result<(), GrpcServerError>>> {
     // A caller has one budget of memory for both addresses.
     let authentication = Arc::new(authentication);
     let mut listeners = vec![(Audience::Cluster, cluster_listener)];
@@ -360,7 +385,7 @@ fn start_grpc(
         listeners.push((Audience::Public, listener));
     }
 
-    let mut servers = Vec::new();
+    let servers = FuturesUnordered::new();
     for (audience, listener) in listeners {
         servers.push(tercet_runtime::spawn(serve_grpc(
             service.clone(),
@@ -371,7 +396,7 @@ fn start_grpc(
             stopped.clone(),
         )));
     }
-    futures::future::join_all(servers).map(|results| results.into_iter().flatten().collect())
+    servers
 }
 
 /// Keeps the warnings about issuers in the status of the node up to date, until it stops.
