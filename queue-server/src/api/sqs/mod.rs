@@ -65,7 +65,7 @@ use self::request::{EncodedParams, FormPairs, has_parameter, parse_form, query_t
 use self::response::{EncodedResponse, SqsProtocol};
 use self::signature::{ALGORITHM, BodyHash, SigV4, check_time, forwarded, header};
 use self::signers::Signers;
-use self::throttling::paced_refusal;
+use self::throttling::{paced_refusal, shed_error};
 use super::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED};
 use super::http::{BodyBuffers, HttpConnection, head_bytes};
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
@@ -229,7 +229,10 @@ impl Sqs {
             Ok(_) => self.run(&mut exchange, body).await,
             Err(error) => Err(error.clone()),
         };
-        if let Err(error) = &result {
+        // A call that was shed is already in the log, from before its refusal was delayed.
+        if let Err(error) = &result
+            && *error != shed_error()
+        {
             log_failure(&exchange, error);
         }
         self.respond(exchange, result)
@@ -269,6 +272,7 @@ impl Sqs {
         let key_id = claimed.as_ref().map_or("", |claimed| claimed.key_id);
 
         if let Some(caller) = self.shed_early(exchange, claimed.as_ref().ok()) {
+            log_failure(exchange, &shed_error());
             exchange.is_body_read = self.buffers.discard(body).boxed().await;
             return Err(paced_refusal(&self.service, &caller).await);
         }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderMap, Request};
+use futures::FutureExt as _;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tercet_net::{PeerInfo, TrustedProxies};
@@ -65,12 +66,15 @@ impl SqsTestResponse {
     }
 }
 
-/// Sends each entry of the audit log to a channel.
-struct AuditRecorder(mpsc::Sender<String>);
+/// Sends each line of the log whose target begins with `target` to a channel.
+struct LogRecorder {
+    target: &'static str,
+    sender: mpsc::Sender<String>,
+}
 
-impl Subscriber for AuditRecorder {
+impl Subscriber for LogRecorder {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.target() == "audit"
+        metadata.target().starts_with(self.target)
     }
 
     fn event(&self, event: &Event<'_>) {
@@ -79,7 +83,7 @@ impl Subscriber for AuditRecorder {
             fields.push(format!("{field}={value:?}"));
         });
         // The recorder outlives its test.
-        let _ = self.0.send(fields.join(" "));
+        let _ = self.sender.send(fields.join(" "));
     }
 
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
@@ -307,7 +311,8 @@ async fn only_signed_requests_of_permitted_keys_are_served() {
 #[tokio::test(flavor = "multi_thread")]
 async fn denied_calls_are_audited() {
     let (sender, entries) = mpsc::channel();
-    tracing::subscriber::set_global_default(AuditRecorder(sender)).expect("no other test sets one");
+    let recorder = LogRecorder { target: "audit", sender };
+    tracing::subscriber::set_global_default(recorder).expect("no other test sets one");
     let api = SqsTestApi::start(keys()).await;
     let params = json!({"QueueUrl": "audited", "QueueName": "audited"});
     for action in ["CreateQueue", "ReceiveMessage", "PurgeQueue"] {
@@ -463,6 +468,42 @@ async fn a_shed_call_is_not_applied_and_costs_no_signature_check() {
     let names = json!({"QueueUrl": "orders", "AttributeNames": ["All"]});
     let attributes = api.ok("GetQueueAttributes", names).await;
     assert_eq!(attributes["Attributes"]["ApproximateNumberOfMessages"], sent.to_string());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shed_query_is_not_logged_twice() {
+    let api = SqsTestApi::start(keys()).await;
+    api.ok("CreateQueue", json!({"QueueName": "orders"})).await;
+    let (sender, lines) = mpsc::channel();
+    let recorder = LogRecorder { target: "tercet_telemetry", sender };
+    let _recording = tracing::subscriber::set_default(recorder);
+    let shedder = api.node.service.load_shedder();
+    let caller = Caller::keyless(SENDER.0, Origin::LOCAL);
+    let form = "Action=SendMessage&QueueUrl=orders&MessageBody=x";
+
+    for round in 0.. {
+        assert!(round < 30, "no call was shed");
+        let _hanging: Vec<_> = (0..100).map(|_| shedder.begin(&caller)).collect();
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        // Refusals are delayed only after a burst of them.
+        for _ in 0..200 {
+            let _ = shedder.delay_refusal(SENDER.0).now_or_never();
+        }
+
+        let calls = [(); 2].map(|()| api.send(signed(post("/", &[], form), SENDER)));
+        let responses = futures::future::join_all(calls).await;
+        if responses.iter().any(|response| response.status == 200) {
+            continue;
+        }
+
+        // Other tests may have used up the lines that the log allows, so none is fine too.
+        let lines: Vec<String> = lines.try_iter().collect();
+        for response in responses {
+            let id = response.headers["x-amzn-requestid"].to_str().expect("a request id");
+            assert!(lines.iter().filter(|line| line.contains(id)).count() <= 1, "{lines:?}");
+        }
+        break;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -89,8 +89,14 @@ impl SqsCall<'_> {
     }
 }
 
-/// The error for a call that was shed. It is delayed, so that `caller` cannot retry in a tight loop.
+/// Returns [`shed_error`] after a delay, so that `caller` cannot retry in a tight loop. The call
+/// must be in the log already; `QueueService::admit` logs the calls that it sheds.
 pub(super) async fn paced_refusal(service: &QueueService, caller: &str) -> SqsError {
     service.load_shedder().delay_refusal(caller).boxed().await;
+    shed_error()
+}
+
+/// The error for a call that was shed.
+pub(super) fn shed_error() -> SqsError {
     SqsErrorKind::RequestThrottled.because(OVERLOADED)
 }
