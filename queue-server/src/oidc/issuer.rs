@@ -230,7 +230,13 @@ impl Issuer {
             request = request.basic_auth(percent_encode(client), Some(percent_encode(&secret)));
         }
 
-        let (_, reply) = send(&url, request).await.map_err(|error| self.unreachable(&error))?;
+        let (status, reply) =
+            send(&url, request).await.map_err(|error| self.unreachable(&error))?;
+        // An issuer that is down or overloaded has not judged the sign-in.
+        if status.is_server_error() || status == http::StatusCode::TOO_MANY_REQUESTS {
+            return Err(self.unreachable(&IssuerError::Status { url, status }));
+        }
+
         match reply["id_token"].as_str() {
             Some(token) => Ok(token.to_owned()),
             None => Err(OidcError::Denied(format!(
@@ -362,4 +368,49 @@ fn read_line(file: &Path) -> Result<String, IssuerError> {
 
 fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::Router;
+    use axum::extract::Path as UrlPath;
+    use axum::routing::post;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// An issuer whose discovery document, without any key, was fetched `age` ago.
+    fn issuer_with_cache(url: &str, token_endpoint: String, age: Duration) -> Issuer {
+        let issuer = Issuer::new(url.parse().expect("the URL is valid")).expect("it has no files");
+        let discovery = Discovery { token_endpoint, ..Discovery::default() };
+        let published = Published { fetched_at: Instant::now() - age, discovery, keys: Vec::new() };
+        *issuer.published.lock() = Some(Arc::new(published));
+        issuer
+    }
+
+    /// Starts a server that answers a POST to `/STATUS` with that status, and knows no other route.
+    async fn start_server() -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let url = format!("http://{}", listener.local_addr().expect("it has an address"));
+        let router = Router::new().route("/{status}", post(answer_with_status));
+        tokio::spawn(axum::serve(listener, router).into_future());
+        url
+    }
+
+    async fn answer_with_status(UrlPath(status): UrlPath<u16>) -> http::StatusCode {
+        http::StatusCode::from_u16(status).expect("it is a status")
+    }
+
+    #[tokio::test]
+    async fn an_issuer_that_is_down_has_not_refused_a_sign_in() {
+        let url = start_server().await;
+        let code =
+            SignInCode { code: "c".into(), verifier: "v".into(), redirect_uri: String::new() };
+
+        for (status, is_refused) in [(400, true), (429, false), (503, false)] {
+            let issuer = issuer_with_cache(&url, format!("{url}/{status}"), Duration::ZERO);
+            let error = issuer.redeem(&code, None).await.expect_err("there is no token");
+            assert_eq!(matches!(error, OidcError::Denied(_)), is_refused, "{status}: {error}");
+        }
+    }
 }
