@@ -271,10 +271,10 @@ impl Issuer {
             *last_fetch = Some(Instant::now());
         }
 
-        // Only a fresh key set proves that a key does not exist. After a failed fetch it may still be the
-        // issuer's.
+        // Only a fresh key set proves that a key does not exist. If the set is older, the last
+        // fetch has failed, and the issuer may have added the key since.
         let cached = self.cached().ok_or(OidcError::Unreachable)?;
-        let is_fresh = cached.fetched_at.elapsed() < 2 * MIN_FETCH_INTERVAL;
+        let is_fresh = cached.fetched_at.elapsed() < MIN_FETCH_INTERVAL;
         if is_sufficient(&cached) || is_fresh { Ok(cached) } else { Err(OidcError::Unreachable) }
     }
 
@@ -412,5 +412,14 @@ mod tests {
             let error = issuer.redeem(&code, None).await.expect_err("there is no token");
             assert_eq!(matches!(error, OidcError::Denied(_)), is_refused, "{status}: {error}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_key_is_not_unknown_if_the_fetch_for_it_has_failed() {
+        let url = start_server().await;
+        let issuer = issuer_with_cache(&url, String::new(), MIN_FETCH_INTERVAL);
+
+        let published = issuer.published(|published| published.key(Some("new")).is_some()).await;
+        assert_eq!(published.err(), Some(OidcError::Unreachable));
     }
 }
