@@ -28,6 +28,8 @@ pub(crate) enum ConfigError {
     DuplicateMember,
     #[error("--backup-with needs --backup-target")]
     NoBackupTarget,
+    #[error("several --oidc-issuer flags have console=, but people can sign in at only one issuer")]
+    SeveralConsoleIssuers,
     #[error(transparent)]
     UnsafeListener(#[from] ListenerError),
     #[error(
@@ -297,6 +299,9 @@ impl Config {
         if self.backup_target.is_none() && !self.backup_with.is_empty() {
             return Err(ConfigError::NoBackupTarget);
         }
+        if self.oidc_issuers.iter().filter(|issuer| issuer.console.is_some()).count() > 1 {
+            return Err(ConfigError::SeveralConsoleIssuers);
+        }
 
         let flags = ListenerFlags {
             has_tls: self.tls.is_some(),
@@ -518,6 +523,17 @@ mod tests {
             let members = members.iter().flat_map(|member| ["--member", *member]);
             let args: Vec<&str> = ["--grpc", "127.0.0.1:1"].into_iter().chain(members).collect();
             assert_eq!(config(&args).validate().is_ok(), is_valid, "{args:?}");
+        }
+    }
+
+    #[test]
+    fn only_one_issuer_is_for_the_console() {
+        for (second, is_valid) in
+            [("https://b.example", true), ("https://b.example console=b", false)]
+        {
+            let node = ["--grpc", "127.0.0.1:1", "--member", "1=127.0.0.1:1"];
+            let issuers = ["--oidc-issuer", "https://a.example console=a", "--oidc-issuer", second];
+            assert_eq!(config(&[node, issuers].concat()).validate().is_ok(), is_valid, "{second}");
         }
     }
 }
