@@ -92,11 +92,13 @@ async fn begin_sessions(
 
     let mut sessions = Vec::new();
     for (role, trust) in federation.roles_of(&identity)?.into_iter().take(MAX_ROLES) {
-        // A role that has expired is left out.
-        if let Ok(assumed) = federation.assume(origin, &identity, &role, Some(trust.max_session_s))
-        {
-            sessions.push(json!({"role": role, "id": assumed.token, "secret": assumed.secret}));
-        }
+        let assumed = match federation.assume(origin, &identity, &role, Some(trust.max_session_s)) {
+            Ok(assumed) => assumed,
+            Err(error @ OidcError::NotReady) => return Err(error),
+            // A role that has expired, or has just been changed, is left out.
+            Err(_) => continue,
+        };
+        sessions.push(json!({"role": role, "id": assumed.token, "secret": assumed.secret}));
     }
 
     if sessions.is_empty() {
