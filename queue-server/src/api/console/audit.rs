@@ -1,11 +1,10 @@
 //! The console's audit page. It checks whether the replicas of every shard have the same content.
 
-use std::collections::BTreeMap;
-
+use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 use tercet_admin::hex::to_hex;
-use tercet_admin::replica_check::{self, ReplicaHash, ShardHashes};
+use tercet_admin::replica_check::{self, CompareError, ReplicaHash, ShardHashes};
 use tercet_queue_directory::Permission;
 
 use super::error::ConsoleError;
@@ -34,13 +33,13 @@ pub(super) async fn run(Extension(console): Authenticated) -> JsonResult {
         .try_lock()
         .map_err(|_| ConsoleError::unavailable("an audit is running; try again later"))?;
 
-    let shards = compare_replicas(&console).await;
+    let shards = compare_replicas(&console).await?;
     Ok(Json(json!({"now_ms": super::cluster::now_ms(&console), "shards": shards})))
 }
 
-/// Compares the replicas of every shard by their hashes. The result is empty if the comparison
-/// fails.
-async fn compare_replicas(console: &ConsoleRequest) -> Vec<Value> {
+/// Compares the replicas of every shard by their hashes. Fails if no node responds, or if a leader
+/// refuses the caller's credentials.
+async fn compare_replicas(console: &ConsoleRequest) -> Result<Vec<Value>, ConsoleError> {
     let members = console.service.node().replica().nodes().into_iter();
     // A node with an invalid address is left out of the comparison.
     let nodes = members.filter_map(|(node, address)| {
@@ -49,11 +48,17 @@ async fn compare_replicas(console: &ConsoleRequest) -> Vec<Value> {
     });
     let nodes: replica_check::Nodes = nodes.collect();
 
-    let shards = replica_check::compare(&nodes, AUDIT_TIMEOUT).await.unwrap_or_else(|error| {
+    let shards = replica_check::compare(&nodes, AUDIT_TIMEOUT).await.map_err(|error| {
         tracing::warn!(%error, "cannot compare the replicas");
-        BTreeMap::new()
-    });
-    shards.iter().map(|(shard, hashes)| shard_json(*shard, hashes)).collect()
+        let text = format!("cannot compare the replicas: {error}");
+        match error {
+            CompareError::Denied(_) => ConsoleError::refused(StatusCode::FORBIDDEN, &text),
+            CompareError::NoNodes | CompareError::Unreachable { .. } => {
+                ConsoleError::unavailable(&text)
+            }
+        }
+    })?;
+    Ok(shards.iter().map(|(shard, hashes)| shard_json(*shard, hashes)).collect())
 }
 
 fn shard_json(shard: u32, hashes: &ShardHashes) -> Value {

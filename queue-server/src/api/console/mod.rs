@@ -148,3 +148,29 @@ async fn read_body_and_run(console: &Console, request: Request, next: Next) -> R
         Err(error) => error::ConsoleError::invalid(&error.to_string()).into_response(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+    use axum::http::StatusCode;
+
+    use super::*;
+    use crate::service::KeyRing;
+    use crate::service::test_node::TestNode;
+
+    /// The status with which the console of a node answers. The node serves no gRPC.
+    async fn status_of(node: &TestNode, request: Request) -> StatusCode {
+        let keys = Arc::new(KeyRing::of(Vec::new()).with_any_key(true));
+        let federation = Federation::new(&[], Arc::clone(&keys)).expect("there is no issuer");
+        let console = Console::new(node.service.clone(), keys, &node.config);
+        tercet_net::route(&console.router(Arc::new(federation)), request).await.status()
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_audit_that_reaches_no_node_is_an_error() {
+        let node = TestNode::start().await;
+        let request = http::Request::get("/console/api/audit").body(Body::empty());
+        let status = status_of(&node, request.expect("a request")).await;
+        assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
+    }
+}
