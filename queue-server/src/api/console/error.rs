@@ -5,6 +5,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
+use tercet_net::BodyError;
 use tercet_proto::controls::SettingError;
 use tercet_proto::ids::InvalidMessageId;
 use tercet_proto::outcome::{Outcome, outcome_of};
@@ -36,6 +37,19 @@ impl ConsoleError {
     /// The request is refused by the console, not by the service.
     pub(super) fn refused(status: StatusCode, text: &str) -> Self {
         Self { status, outcome: "refused", number: 0, text: text.to_owned() }
+    }
+}
+
+impl From<BodyError> for ConsoleError {
+    fn from(error: BodyError) -> Self {
+        match error {
+            BodyError::BudgetExhausted | BodyError::Incomplete => {
+                Self::unavailable(&error.to_string())
+            }
+            BodyError::TooLarge | BodyError::Compressed | BodyError::UnknownField { .. } => {
+                Self::invalid(&error.to_string())
+            }
+        }
     }
 }
 

@@ -145,7 +145,7 @@ async fn read_body_and_run(console: &Console, request: Request, next: Next) -> R
             let _permit = body.permit;
             next.run(Request::from_parts(parts, body.bytes.into())).await
         }
-        Err(error) => error::ConsoleError::invalid(&error.to_string()).into_response(),
+        Err(error) => error::ConsoleError::from(error).into_response(),
     }
 }
 
@@ -172,5 +172,20 @@ mod tests {
         let request = http::Request::get("/console/api/audit").body(Body::empty());
         let status = status_of(&node, request.expect("a request")).await;
         assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_request_that_is_cut_off_can_be_repeated() {
+        let (node, _) = TestNode::starting();
+        for path in ["/console/api/queue/create", "/console/api/sso"] {
+            let cut_off = Err::<Vec<u8>, _>(std::io::Error::other("reset"));
+            let request = http::Request::post(path)
+                .header("host", "localhost")
+                .header("origin", "http://localhost")
+                .header("content-type", "application/json")
+                .body(Body::from_stream(futures::stream::iter([cut_off])));
+            let status = status_of(&node, request.expect("a request")).await;
+            assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{path}");
+        }
     }
 }

@@ -65,10 +65,15 @@ async fn sign_in(State(sso): State<SingleSignOn>, request: Request) -> Response 
         return error.into_response();
     }
 
-    let body = sso.console.buffers.read(peer_ip(&parts), body).await.ok();
-    match body.as_ref().and_then(|body| serde_json::from_slice(&body.bytes).ok()) {
-        Some(form) => begin_sessions(&sso.federation, origin, form).await.into_response(),
-        None => ConsoleError::invalid("the sign-in is incomplete; begin it again").into_response(),
+    let body = match sso.console.buffers.read(peer_ip(&parts), body).await {
+        Ok(body) => body,
+        Err(error) => return ConsoleError::from(error).into_response(),
+    };
+    match serde_json::from_slice(&body.bytes) {
+        Ok(form) => begin_sessions(&sso.federation, origin, form).await.into_response(),
+        Err(_) => {
+            ConsoleError::invalid("the sign-in is incomplete; begin it again").into_response()
+        }
     }
 }
 
