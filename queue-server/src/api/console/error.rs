@@ -38,6 +38,11 @@ impl ConsoleError {
     pub(super) fn refused(status: StatusCode, text: &str) -> Self {
         Self { status, outcome: "refused", number: 0, text: text.to_owned() }
     }
+
+    /// Whether the same request would fail again.
+    pub(super) fn is_refusal(&self) -> bool {
+        self.outcome == "refused"
+    }
 }
 
 impl From<BodyError> for ConsoleError {

@@ -51,11 +51,15 @@ pub(super) async fn show(
         let name = subscription.name.clone();
         console.call(GetSubscriptionRequest { topic: topic.clone(), name, measure_bytes: false })
     });
-    let replies = join_all(calls).await.into_iter().zip(&page.subscriptions);
-    // A subscription that was deleted after it was listed is left out.
-    let subscriptions = replies.filter_map(|(reply, subscription)| {
-        Some(convert::subscription(&subscription.name, &reply.ok()?))
-    });
+    let mut subscriptions = Vec::new();
+    for (reply, subscription) in join_all(calls).await.into_iter().zip(&page.subscriptions) {
+        match reply {
+            Ok(reply) => subscriptions.push(convert::subscription(&subscription.name, &reply)),
+            // A subscription that was deleted after it was listed is left out.
+            Err(error) if error.is_refusal() => {}
+            Err(error) => return Err(error),
+        }
+    }
 
     Ok(Json(json!({
         "shard": status.shard,
@@ -63,7 +67,7 @@ pub(super) async fn show(
         "published": status.published,
         "waiting": status.waiting,
         "subscriptions_total": page.total,
-        "subscriptions": subscriptions.collect::<Vec<_>>(),
+        "subscriptions": subscriptions,
     })))
 }
 
