@@ -108,7 +108,7 @@ impl Node {
     /// Opens the directory and the stored replicas. Later ones open when this node becomes a member.
     pub(crate) async fn open_shards(&self, config: &Config) -> Result<(), StartError> {
         // This is called once, so no value is set yet.
-        if let Ok(Some(restoration)) = self.replica.restoration() {
+        if let Some(restoration) = self.replica.restoration()? {
             let _ = self.restored_from.set(restoration);
         }
 
@@ -240,6 +240,7 @@ fn is_halted(shard: &ShardStatus) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::service::test_node::TestNode;
 
     #[test]
     fn the_public_notice_of_a_halt_omits_its_reason() {
@@ -247,5 +248,14 @@ mod tests {
         let shard = ShardStatus { shard: ShardId(1), halted, ..ShardStatus::default() };
         let notice = halt_notice(&shard);
         assert_eq!(notice.as_deref(), Some("shard 1 has halted; see: tercet cluster status"));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_unreadable_record_of_a_restore_is_not_taken_for_none() {
+        let (test_node, config) = TestNode::starting();
+        std::fs::create_dir(config.data.join("RESTORED")).expect("the folder is new");
+
+        let opened = test_node.service.node().open_shards(&config).await;
+        assert!(matches!(opened, Err(StartError::DataDir(_))), "{opened:?}");
     }
 }
