@@ -238,6 +238,18 @@ fn a_port_in_use_and_an_invalid_queue_name_are_errors() {
     }
 }
 
+#[test]
+fn an_unreadable_address_is_not_taken_for_a_first_start() {
+    let data = temp_dir();
+    let file = data.path().join("grpc-address");
+    std::fs::write(&file, [0xff]).expect("write the file");
+
+    // The invalid name ends a server that has started anyway.
+    let mut command = tercet(&["dev", "--port", "0", "--queue", "a b", "--data"]);
+    let error = output_text(&command.arg(data.path()).output().expect("tercet runs"));
+    assert!(error.contains(&format!("cannot read {}", file.display())), "{error}");
+}
+
 /// A shell script that runs in a network namespace, where the default ports are free. `$0` is the
 /// path of `tercet`.
 const DEFAULT_PORTS_SCRIPT: &str = r#"

@@ -179,7 +179,10 @@ pub(crate) async fn run(options: DevOptions, init: DevInit) -> Result<(), RunErr
     let mut interrupt = signal(SignalKind::interrupt()).map_err(io("signal handler"))?;
     let mut terminate = signal(SignalKind::terminate()).map_err(io("signal handler"))?;
 
-    let stored = options.data.as_ref().and_then(|data| stored_address(data));
+    let stored = match &options.data {
+        Some(data) => stored_address(data)?,
+        None => None,
+    };
     let mut grpc_port = options.other_port(options.grpc_port, DEV_GRPC_PORT);
     // With `--grpc-port 0`, a restart on the same data listens on its earlier port again.
     if grpc_port == 0
@@ -383,8 +386,14 @@ fn port_of(address: &str) -> Option<u16> {
     port.parse().ok()
 }
 
-fn stored_address(data: &Path) -> Option<String> {
-    fs::read_to_string(data.join(ADDRESS_FILE)).ok().map(|text| text.trim().to_owned())
+/// The gRPC address of an earlier start on this data, if any. Fails if its file cannot be read.
+fn stored_address(data: &Path) -> Result<Option<String>, RunError> {
+    let file = data.join(ADDRESS_FILE);
+    match fs::read_to_string(&file) {
+        Ok(text) => Ok(Some(text.trim().to_owned())),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(io(format!("cannot read {}", file.display()))(error)),
+    }
 }
 
 /// Stores the gRPC address at the first start, and refuses a different one later. Each shard
