@@ -191,12 +191,18 @@ async fn match_subscription(cmq: &Cmq, caller: &Caller, pairs: &mut [Parameter])
     let limit = u32::try_from(MAX_SUBSCRIPTIONS_PER_TOPIC).unwrap_or(u32::MAX);
     let call =
         ListSubscriptionsRequest { topic, search: name.clone(), after: String::new(), limit };
-    // Errors are ignored here: the action reports a missing topic after it has validated its
-    // parameters.
-    if let Ok(reply) = cmq.call(caller, NameKind::Topic, call).await {
-        let names = reply.subscriptions.into_iter().map(|entry| entry.name).collect();
-        *name = choose_spelling(name, names).map_err(|error| error_of(&error, NameKind::Topic))?;
-    }
+    let reply = match cmq.call(caller, NameKind::Topic, call).await {
+        Ok(reply) => reply,
+        // With an unresolved name, the action could report an existing subscription as missing.
+        Err(error) if [codes::THROTTLED.code, codes::UNKNOWN.code].contains(&error.code) => {
+            return Err(error);
+        }
+        // The action reports a missing topic itself, after it has validated its parameters.
+        Err(_) => return Ok(()),
+    };
+
+    let names = reply.subscriptions.into_iter().map(|entry| entry.name).collect();
+    *name = choose_spelling(name, names).map_err(|error| error_of(&error, NameKind::Topic))?;
     Ok(())
 }
 
