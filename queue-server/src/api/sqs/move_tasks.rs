@@ -13,7 +13,7 @@ use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::ids::{decode_json, queue_in_arn};
 use super::params::{Number, Text};
-use crate::service;
+use crate::service::{self, ServiceError, ServiceResult};
 use crate::sns::{random_uuid, uuid_of};
 
 /// The parameters of the three actions.
@@ -108,12 +108,19 @@ impl SqsCall<'_> {
         let source = self.source_queue(arn).await?;
         let request = StopRedriveRequest { request: None, queue: source.into(), id: id.into() };
         // A task that is not running is no error yet. Its status below decides the response.
-        match self.call(request).await {
-            Err(error) if error != Refusal::RedriveMissing.into() => return Err(error.into()),
-            _ => {}
+        let has_stopped = match self.call(request).await {
+            Ok(_) => true,
+            Err(error) if error == Refusal::RedriveMissing.into() => false,
+            Err(error) => return Err(error.into()),
+        };
+
+        // Once the task is stopped, an error must not claim that nothing was changed.
+        let mut tasks = self.read_tasks(source).await;
+        if has_stopped {
+            tasks = tasks.map_err(ServiceError::after_change);
         }
 
-        match self.read_tasks(source).await?.iter().find(|task| task.id == id) {
+        match tasks?.iter().find(|task| task.id == id) {
             Some(task) if task.stopped => {
                 Ok(json!({"ApproximateNumberOfMessagesMoved": task.moved}))
             }
@@ -146,7 +153,7 @@ impl SqsCall<'_> {
     }
 
     /// The tasks of a source queue, newest first. Dry runs and deletions are omitted.
-    async fn read_tasks(&self, source: &str) -> SqsResult<Vec<GetRedriveReply>> {
+    async fn read_tasks(&self, source: &str) -> ServiceResult<Vec<GetRedriveReply>> {
         let mut newest = self.call(GetRedriveRequest { queue: source.to_owned() }).await?;
         let earlier = std::mem::take(&mut newest.earlier);
         let tasks = [newest].into_iter().chain(earlier);
