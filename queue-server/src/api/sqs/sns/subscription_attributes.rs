@@ -111,7 +111,7 @@ impl SqsCall<'_> {
         }
 
         if !subscription.dead_letter_queue.is_empty() && given.contains_key(REDRIVE_POLICY) {
-            self.authorize(Permission::Send, &subscription.dead_letter_queue)?;
+            self.authorize_grant(Permission::Send, &subscription.dead_letter_queue)?;
         }
 
         let name = if given.contains_key(FILTER_POLICY) { FILTER_POLICY } else { FILTER_SCOPE };
