@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use axum::middleware::from_fn_with_state;
 use futures::stream::unfold;
-use tercet_net::{ConnectionLimiter, Incoming, TcpListener, report_grpc_health};
+use tercet_net::{ConnectionLimiter, Incoming, ServerConnection, TcpListener, report_grpc_health};
 use tercet_proto::limits::MAX_FRAME_BYTES;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::pb::health_server;
@@ -40,7 +40,8 @@ pub(crate) enum GrpcServerError {
     Transport(#[from] tonic::transport::Error),
 }
 
-/// Serves until `stopped` is true, or until the server fails.
+/// Serves until `stopped` is true, until the server fails, or until no more connections can be
+/// accepted.
 pub(crate) async fn serve_grpc(
     service: QueueService,
     audience: Audience,
@@ -65,12 +66,10 @@ pub(crate) async fn serve_grpc(
         Audience::Public => (&acceptors.public_grpc, PUBLIC_GRPC_KEEPALIVE_TIMEOUT),
     };
     let incoming = Incoming::new(listener, acceptor.clone(), limiter, GRPC_TIMEOUTS);
-    let connections = unfold(incoming, async |mut incoming| {
-        let connection = incoming.next().await?;
-        Some((Ok::<_, std::io::Error>(connection), incoming))
-    });
+    let (report_end, accepting_ended) = oneshot::channel();
+    let connections = unfold((incoming, report_end), next_connection);
 
-    Server::builder()
+    let server = Server::builder()
         .initial_stream_window_size(GRPC_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(16 * 1024 * 1024)
         .max_frame_size(MAX_FRAME_BYTES)
@@ -83,9 +82,27 @@ pub(crate) async fn serve_grpc(
         .serve_with_incoming_shutdown(connections, async move {
             // A closed channel stops the server, too.
             let _ = stopped.wait_for(|stopped| *stopped).await;
-        })
-        .await?;
+        });
+
+    tokio::select! {
+        served = server => served?,
+        // tonic would wait for the open connections to end, and those of other nodes never do.
+        Ok(()) = accepting_ended => {}
+    }
     Ok(())
+}
+
+/// The connections of a listener, and the channel that reports when there are no more.
+type Accepting = (Incoming, oneshot::Sender<()>);
+
+async fn next_connection(
+    (mut incoming, report_end): Accepting,
+) -> Option<(std::io::Result<ServerConnection>, Accepting)> {
+    let Some(connection) = incoming.next().await else {
+        let _ = report_end.send(());
+        return None;
+    };
+    Some((Ok(connection), (incoming, report_end)))
 }
 
 /// Health, and both versions of reflection. Python's client knows only the older one.
