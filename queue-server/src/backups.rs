@@ -11,12 +11,12 @@ use crate::config::Config;
 use crate::node::Node;
 
 struct Host {
-    /// The node owns the scheduler.
+    /// A weak reference, because the node owns the scheduler.
     node: Weak<Node>,
     app_addresses: Vec<String>,
 }
 
-/// Starts the scheduler, if there is a target.
+/// Starts the backup scheduler if `--backup-target` is set. Fails if it cannot be started.
 pub(crate) fn start_scheduler(node: &Arc<Node>, config: &Config) -> std::io::Result<()> {
     let Some(location) = config.backup_target.clone() else { return Ok(()) };
 

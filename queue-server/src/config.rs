@@ -273,7 +273,8 @@ impl Config {
         self.advertised_grpc_port.unwrap_or(self.public_grpc.unwrap_or(self.grpc).port())
     }
 
-    /// The addresses of the load balancer.
+    /// The addresses at which clients reach the cluster through its load balancer. The nodes probe
+    /// them.
     pub(crate) fn public_addresses(&self) -> Vec<PublicAddress> {
         let Some(url) = &self.public_url else { return Vec::new() };
         let mut addresses = vec![PublicAddress::Http(url.clone())];
@@ -287,7 +288,8 @@ impl Config {
         addresses
     }
 
-    /// Checks the flags that depend on each other.
+    /// Checks the flags that depend on each other. Fails if they contradict each other, or are
+    /// unsafe.
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
         let members = self.members();
         if !members.contains_key(&self.node) {
@@ -352,7 +354,8 @@ impl Config {
         flags.into_iter().filter(|(_, is_given)| *is_given).map(|(flag, _)| flag).collect()
     }
 
-    /// Reads the keys of backups.
+    /// Reads the keys that encrypt backups, from `--backup-key` or else from `--cluster-key`. Fails
+    /// if that file cannot be used.
     pub(crate) fn backup_keys(&self) -> Result<BackupKeys, BackupError> {
         BackupKeys::read(self.backup_key.as_deref().or(self.cluster_key.as_deref()))
     }

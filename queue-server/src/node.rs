@@ -49,13 +49,13 @@ pub(crate) struct Node {
     /// See [`RaftNode::restoration`]. Unset if this node was not restored.
     pub(crate) restored_from: OnceLock<String>,
     pub(crate) backup_keys: BackupKeys,
-    /// It is set if the node has a target for backups.
+    /// Set only if the node has a target for backups.
     pub(crate) backup_scheduler: OnceLock<Scheduler>,
     pub(crate) address_probes: AddressProbes,
     pub(crate) notifier: Arc<Notifier>,
     cluster_id: OnceLock<u64>,
     pub(crate) quotas: Arc<Quotas>,
-    /// Runs the computations that clients cause.
+    /// The threads for the CPU-heavy work that clients cause, such as filters and signatures.
     pub(crate) pool: Arc<FairPool>,
     request_counters: Arc<RequestCounters>,
     pub(crate) consumers: Consumers,
@@ -105,7 +105,9 @@ impl Node {
         }
     }
 
-    /// Opens the directory and the stored replicas. Later ones open when this node becomes a member.
+    /// Opens the directory and the stored replicas. The replica of another shard opens when this
+    /// node becomes a member of it. Fails if the data directory cannot be read or is damaged, or if
+    /// a restore is incomplete.
     pub(crate) async fn open_shards(&self, config: &Config) -> Result<(), StartError> {
         // This is called once, so no value is set yet.
         if let Some(restoration) = self.replica.restoration()? {

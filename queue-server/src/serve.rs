@@ -154,7 +154,7 @@ pub(crate) struct Listeners {
 /// What `tercet dev` adds to a node. The default is nothing.
 #[derive(Default)]
 pub(crate) struct DevHooks {
-    /// If there is one, HTTP connections wait until it completes.
+    /// If this is set, the node serves no HTTP connection until the channel completes.
     pub(crate) http_opened: Option<oneshot::Receiver<()>>,
     pub(crate) routes: Router,
     pub(crate) chaos: Option<Arc<Chaos>>,
@@ -399,7 +399,7 @@ fn start_grpc(
     servers
 }
 
-/// Keeps the warnings about issuers in the status of the node up to date, until it stops.
+/// Keeps the warnings about OIDC issuers in the node's status up to date, until the node stops.
 async fn watch_issuers(
     federation: Arc<Federation>,
     service: QueueService,
@@ -434,7 +434,8 @@ async fn open_replica(
     Ok(replica)
 }
 
-/// The replicas on this node, or its share of those of a new cluster. The directory counts too.
+/// How many replicas this node has, including that of the directory. For a new cluster, it is the
+/// number that the node will get.
 fn replica_count(replica: &RaftNode, config: &Config) -> Result<usize, StartError> {
     let shards = config.shards as usize;
     let nodes = config.members.len();

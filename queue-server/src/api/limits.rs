@@ -27,7 +27,8 @@ pub(crate) const KEY_SHARE_BYTES: usize = 128 * 1024 * 1024;
 pub(crate) const HTTP_HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// HTTP: bytes of a request's first line and headers. A GET has its parameters there.
 pub(crate) const MAX_HTTP_HEADER_BYTES: usize = 256 * 1024;
-/// HTTP: a connection that has read a larger request keeps a large buffer while it is open.
+/// HTTP: a request above this size makes the read buffer of its connection grow, and the buffer
+/// stays large until the connection ends.
 pub(crate) const LARGE_HTTP_REQUEST_BYTES: usize = 32 * 1024;
 /// SQS, and CMQ over HTTP: bytes of a long poll's request body. The limit is low because the body
 /// counts against the memory budget for the whole wait.
@@ -62,7 +63,7 @@ pub(crate) const GRPC_BODY_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const MAX_GRPC_ANONYMOUS_BYTES_PER_CONNECTION: usize = 256 * 1024;
 /// gRPC: the memory that is charged for the HTTP/2 stream of a call, besides its messages.
 pub(crate) const GRPC_CALL_BYTES: usize = 4 * 1024;
-/// gRPC: the same for `Exchange` and `Consume`.
+/// gRPC: the memory that is charged in addition for a stream of `Exchange` or `Consume`.
 pub(crate) const GRPC_STREAM_BYTES: usize = 16 * 1024;
 /// gRPC: bytes that a client may send on a stream that is not read.
 pub(crate) const GRPC_STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;

@@ -291,7 +291,7 @@ fn node_config(
     Ok(Config { is_dev: true, shutdown_delay_ms: 0, cors: options.cors.clone(), ..config })
 }
 
-/// The ports that were bound.
+/// The ports on which the server listens, after any port 0 was replaced by a free one.
 #[derive(Clone, Copy)]
 struct Ports {
     grpc: u16,

@@ -13,7 +13,7 @@ pub struct IssuerConfig {
     pub(super) ca: Option<PathBuf>,
     /// A bearer token for reading its keys. The file is read each time, because Kubernetes replaces it.
     pub(super) token: Option<PathBuf>,
-    /// The URL of its keys, if that of its discovery document is out of reach.
+    /// The URL of its keys, for when the URL in its discovery document cannot be reached.
     pub(super) keys: Option<String>,
     /// The client id of the console.
     pub(crate) console: Option<String>,

@@ -11,7 +11,7 @@ use crate::service::Claims;
 const MAX_NAME_CHARS: usize = 255;
 /// A session has the claims by which its role trusts it, and as many others as fit into this size.
 const MAX_SESSION_CLAIM_BYTES: usize = 1_024;
-/// These say that the issuer has verified `email`. The second is that of Microsoft's Entra ID.
+/// The claims that say that the issuer has verified `email`. Microsoft's Entra ID uses the second.
 const EMAIL_PROOFS: [&str; 2] = ["email_verified", "xms_edov"];
 
 /// Who has presented a token, according to its issuer.
@@ -41,8 +41,9 @@ impl Identity {
         self.values(claim).next().unwrap_or_default()
     }
 
-    /// The verified email address of a person. Otherwise the subject, which may be only a number, with the name
-    /// that the issuer gives.
+    /// The name for sessions and the audit log: the verified email address, if there is one.
+    /// Otherwise it is the subject, which may be only a number, followed by the name that the
+    /// issuer gives.
     pub(super) fn name(&self) -> String {
         let given = ["preferred_username", "email", "name"]
             .iter()
@@ -65,7 +66,8 @@ impl Identity {
         trust.admits(|claim| self.values(claim))
     }
 
-    /// The claims for a session: those that `trust` requires, and others in case the role's trust is changed.
+    /// The claims that a session keeps: those that `trust` requires, and as many others as fit,
+    /// because the role may later be changed to trust another claim.
     pub(super) fn claims_for(&self, trust: &Trust) -> Claims {
         let subject = self.values(&trust.claim).find(|value| trust.matches_subject(value));
         let needed = [

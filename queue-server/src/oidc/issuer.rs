@@ -195,14 +195,17 @@ impl Issuer {
         Ok(())
     }
 
-    /// Where a browser goes to sign in.
+    /// The URL at which a browser signs in. Fails with `Unreachable` if the issuer's discovery
+    /// document cannot be fetched, or names a URL without TLS.
     pub(crate) async fn authorization_endpoint(&self) -> Result<String, OidcError> {
         let url = self.published(|_| true).await?.discovery.authorization_endpoint.clone();
         check_url(&url).map_err(|error| self.unreachable(&error.into()))?;
         Ok(url)
     }
 
-    /// Exchanges the code of a sign-in for a token. Only the browser that began it knows the verifier.
+    /// Exchanges the code of a sign-in for a token. Only the browser that began the sign-in knows
+    /// the verifier. Fails with `Denied` if the issuer refuses the code, with `Unreachable` if it
+    /// is down, and with `Throttled` if too many exchanges are running.
     pub(crate) async fn redeem(
         &self,
         code: &SignInCode,

@@ -100,13 +100,16 @@ impl Federation {
         self.issuers.iter().find(|issuer| issuer.config().console.is_some())
     }
 
-    /// Counts an exchange against the budget of its address.
+    /// Counts a token exchange against the rate limit of the client's address. Fails with
+    /// `Throttled` if that is exceeded.
     pub(crate) fn admit(&self, origin: Origin) -> Result<(), OidcError> {
         let address = origin.address.map(|address| address.to_string()).unwrap_or_default();
         self.budget.count_call(&address.into()).map_err(|_| OidcError::Throttled)
     }
 
-    /// Checks the signature and the times of a token, and writes a refusal to the audit log.
+    /// Checks the signature and the times of a token, and writes a failure to the audit log. Fails
+    /// with `Invalid` or `Expired` for a bad token, and with `Unreachable` if the keys of its
+    /// issuer cannot be fetched.
     pub(crate) async fn verify(&self, origin: Origin, token: &str) -> Result<Identity, OidcError> {
         let verified = match self.issuer_of(token) {
             Ok(issuer) => issuer.verify(token).await,
@@ -138,7 +141,9 @@ impl Federation {
         })
     }
 
-    /// Begins a session of the role `id`, and writes that to the audit log.
+    /// Begins a session of the role `id`, and writes that to the audit log. Fails with `Denied` if
+    /// no such role trusts the identity, with `TooLong` if the role does not allow `duration_s`,
+    /// and with `NotReady` if this node cannot read its roles yet.
     pub(crate) fn assume(
         &self,
         origin: Origin,
@@ -183,7 +188,8 @@ impl Federation {
             .map_err(|error| role_refusal(error, id, identity))
     }
 
-    /// The roles that trust an identity.
+    /// The roles that trust an identity. Fails with `NotReady` if this node cannot read its roles
+    /// yet.
     pub(crate) fn roles_of(&self, identity: &Identity) -> Result<Vec<(String, Trust)>, OidcError> {
         let mut roles = self.keys.roles().map_err(|_| OidcError::NotReady)?;
         roles.retain(|(_, trust)| identity.is_trusted_by(trust));

@@ -23,8 +23,8 @@ use super::error::PostError;
 use super::resolver::Resolver;
 use super::tls_client::TlsClient;
 
-/// The time for resolving, connecting and the handshake. The pool may go on with a connection after
-/// its request has ended.
+/// The timeout for resolving the host, connecting and the TLS handshake. It is separate from that
+/// of a push, because the pool may keep opening a connection after its request has ended.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Makes the connections of the pool. Clones share their state.
@@ -85,7 +85,7 @@ impl Connector {
         for address in addresses.filter(|address| self.filter.allows_host(host, *address)) {
             match TcpStream::connect(address).await {
                 Ok(stream) => {
-                    // Without it, a request is only slower.
+                    // A failure is ignored, because it only makes requests slower.
                     let _ = stream.set_nodelay();
                     return Ok(stream);
                 }

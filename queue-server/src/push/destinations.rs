@@ -60,7 +60,7 @@ pub(crate) enum InvalidDestinations {
     Malformed(String),
 }
 
-/// Checks the list of a quota.
+/// Checks the push destinations of a quota. Fails if there are too many, or if one is malformed.
 pub(crate) fn check_destinations(entries: &[String]) -> Result<(), InvalidDestinations> {
     if entries.len() > MAX_PUSH_DESTINATIONS {
         return Err(InvalidDestinations::TooMany);
@@ -88,7 +88,7 @@ impl Destinations {
         Self { may_be_private: !lists.is_empty(), lists }
     }
 
-    /// Those of these destinations that `other` allows too.
+    /// The destinations that both `self` and `other` allow.
     pub(crate) fn limited_by(mut self, other: Self) -> Self {
         self.lists.extend(other.lists);
         self
@@ -99,7 +99,8 @@ impl Destinations {
         !self.lists.is_empty()
     }
 
-    /// Whether `host` may be reached at `address`. Without one, whether that is possible.
+    /// Whether a push to `host` at `address` is allowed. If the address is not known yet, returns
+    /// whether some address would be allowed.
     pub(super) fn allow(&self, host: &str, address: Option<IpAddr>) -> bool {
         self.lists.iter().all(|list| list.iter().any(|entry| entry.allows(host, address)))
     }

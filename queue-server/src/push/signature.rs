@@ -52,7 +52,8 @@ fn split_secret(stored: &str) -> (&str, &str) {
     stored.split_once(' ').unwrap_or((stored, ""))
 }
 
-/// The secret of `stored`, if it may sign a message with this id, body and signature of its publisher.
+/// Returns the secret in `stored` if it may sign this message. A secret with a publisher key may do
+/// so only if `signature` proves that the publisher has signed the id and the body.
 pub(super) fn secret_for<'a>(
     stored: &'a str,
     id: &str,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// The initial window, and that of a slow subscriber.
 pub(super) const USUAL_CONCURRENCY: usize = 16;
-/// The longest time of a prompt answer.
+/// An answer counts as prompt if it comes within this time.
 const PROMPT: Duration = Duration::from_secs(1);
 
 pub(super) struct Window(usize);

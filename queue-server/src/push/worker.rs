@@ -54,7 +54,8 @@ const MAX_PUSH_BYTES: usize = 256 * 1024 * 1024;
 /// A party that has reserved this much gets one request at a time for each subscription. So its slow
 /// subscribers cannot starve its other ones.
 const CROWDED_BYTES: usize = MAX_PUSH_BYTES / 4;
-/// From this much on, its subscriptions get at most [`USUAL_CONCURRENCY`] requests each.
+/// Once a party has reserved this much, each of its subscriptions gets at most
+/// [`USUAL_CONCURRENCY`] requests at a time.
 const BUSY_BYTES: usize = CROWDED_BYTES / 2;
 /// A request is charged the size of its message, but at least this. Until the message is read, it is
 /// charged the largest size that its topic allows.
@@ -247,7 +248,8 @@ impl Drop for WorkerGuard {
 
 /// Why a message is not posted.
 enum Unsigned {
-    /// Signing has panicked. The message is tried again when its lease ends.
+    /// The message could not be signed, for example because the node has no signing key yet. It is
+    /// tried again when its lease ends.
     Failed,
     /// The subscription has a publisher key, and the message is not signed with it.
     Forged,
@@ -261,7 +263,7 @@ struct Subscriber {
     /// What each request takes of the budget.
     bytes_per_push: u32,
     name: String,
-    /// With the URL in clear.
+    /// The attributes of the subscription, with its URL decrypted.
     attributes: SubscriptionAttributes,
     /// The current secret and, during a rotation, the previous one.
     secrets: Vec<String>,
@@ -270,8 +272,8 @@ struct Subscriber {
 }
 
 impl Subscriber {
-    /// Also returns `None` if the secret cannot be decrypted, or if the subscription is paused. The
-    /// messages then wait.
+    /// Reads the settings of the subscription that has this queue. Returns `None` if it does not
+    /// exist, is paused, or its URL or secret cannot be decrypted. Its messages then wait.
     fn find(
         view: &View<'_, QueueMachine>,
         queue: QueueId,
@@ -325,7 +327,7 @@ struct Push {
     subscriber: Arc<Subscriber>,
     delivery: LeasedMessage,
     row: MessageRow,
-    /// With the attributes.
+    /// The stored body, which also contains the message attributes.
     body: Bytes,
     _permit: BudgetPermit,
 }
@@ -535,7 +537,8 @@ impl Pusher {
         };
 
         if lacks_key {
-            // A return counts as no attempt. The pause prevents a busy loop until the node has the key.
+            // Returning a message does not count as a delivery attempt. The pause prevents a busy
+            // loop until the node has the key.
             sleep(MISSING_KEY_PAUSE).await;
             let receipts = deliveries.iter().map(|delivery| delivery.receipt);
             let command = Command::settle_each(queue, receipts, SettleAction::Return);

@@ -4,7 +4,8 @@ use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
 use tercet_queue_core::SubscriptionState;
 
-/// The attribute of a subscription that its link cannot cancel.
+/// The attribute that marks a subscription which only a signed request can cancel, and not its
+/// link.
 pub(crate) const AUTHENTICATED: &str = "ConfirmationWasAuthenticated";
 /// The attribute with the URL of the server, as the creator of a subscription has called it.
 pub(crate) const SERVER_URL: &str = "ServerUrl";

@@ -14,7 +14,7 @@ const KEY_BITS: usize = 2_048;
 const PUBLIC_EXPONENT: u32 = 65_537;
 const HEXADECIMAL: u32 = 16;
 
-/// Its methods block for a millisecond or more.
+/// An RSA key with its certificate. Its methods block for a millisecond or more.
 pub(crate) struct Signer {
     /// The name of the certificate's file, in AWS's form. Verifiers cache a certificate by its name.
     pub(super) file: String,

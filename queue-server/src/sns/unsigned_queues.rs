@@ -7,7 +7,7 @@ use super::signature_cache::SignatureInput;
 /// A queue for each party. Invariant: a party has a queue exactly while a task drains it.
 pub(super) struct UnsignedQueues {
     by_party: BTreeMap<String, VecDeque<SignatureInput>>,
-    /// How many more may wait.
+    /// How many more inputs the queues can take together.
     free: usize,
 }
 

@@ -358,6 +358,7 @@ fn is_not_transactional(error: &ServiceError) -> bool {
     *error == Refusal::NotTransactional.into()
 }
 
+/// Fails with `QUEUE_NAME` if no queue can have this name.
 pub(crate) fn check_queue_name(name: &str) -> CmqResult<()> {
     if is_queue_name(name) { Ok(()) } else { Err(codes::QUEUE_NAME.into()) }
 }

@@ -68,7 +68,7 @@ struct SignedCall {
     caller: Caller,
     /// The size of the request, with its head.
     request_bytes: usize,
-    /// Makes a repeated send or publish store nothing.
+    /// The key that keeps a repeated send or publish from being stored twice.
     idempotency_key: Option<String>,
 }
 
@@ -155,8 +155,8 @@ impl CmqHttp {
         Ok((caller, Signature::new(&signature.unwrap_or_default(), timestamp)))
     }
 
-    /// Runs a call to completion even if its connection closes, because it may have several steps.
-    /// Only a receive ends then.
+    /// Runs a call in a task of its own, so that it completes even if its connection closes,
+    /// because it may have several steps. Only a receive ends with the connection.
     async fn run(&self, call: SignedCall) -> CmqResult<Fields> {
         let SignedCall { action, pairs, caller, request_bytes, idempotency_key } = call;
 

@@ -393,7 +393,8 @@ async fn read_request(
         return Ok(Some(ChargedRequest { request: frame::envelope(body)?, permit: Some(permit) }));
     }
 
-    // The number and the command of a request come first, so they are decoded before the truncation fails.
+    // Decoding a truncated request fails, but only after its number and its command, which come
+    // first. The refusal needs nothing else.
     let mut request = Envelope::default();
     let _ = request.merge(&body[..body.len().min(MAX_LOGIN_BYTES)]);
     Ok(Some(ChargedRequest { request, permit: None }))

@@ -81,7 +81,8 @@ impl AccessControl {
         Ok(caller)
     }
 
-    /// Checks a POST that asks for a credential, and so has none.
+    /// Checks a POST of the single sign-on, which has no credentials yet. It must be encrypted, and
+    /// come from the page.
     pub(super) fn check_sign_in(&self, headers: &HeaderMap) -> Result<(), Denied> {
         self.check_encryption(headers)?;
         check_origin(headers)

@@ -59,6 +59,7 @@ impl DeadLetterForm {
 }
 
 impl AttributesForm {
+    /// Fails if the form names an unknown attribute, or has a value that cannot be parsed.
     pub(super) fn parse(self) -> Result<QueueAttributes, ConsoleError> {
         let dead_letter = self.dead_letter.map(DeadLetterForm::into_policy);
         let transaction = self.transaction.map(|TransactionForm { first_check_s, max_checks }| {

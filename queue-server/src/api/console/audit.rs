@@ -24,6 +24,8 @@ fn comparison_result(hashes: &ShardHashes) -> &'static str {
     }
 }
 
+/// Compares the replicas of all shards. Fails if the caller may not manage the cluster, if another
+/// audit is running, or if the comparison cannot begin.
 pub(super) async fn run(Extension(console): Authenticated) -> JsonResult {
     console
         .caller

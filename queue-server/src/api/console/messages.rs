@@ -239,8 +239,8 @@ pub(super) async fn receive(
         ..ReceiveRequest::default()
     };
     let message = console.call(call).await?.messages.pop();
-    // Receives by programs are not audited. This one is, because a person sees the body.
 
+    // Receives by programs are not audited. This one is, because a person sees the body.
     if let Some(message) = &message {
         let mut entry = AuditEntry::new(&console.caller, "Receive", &queue, AuditKind::Read);
         entry.add_reply(message);

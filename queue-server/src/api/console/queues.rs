@@ -116,8 +116,9 @@ pub(super) async fn update(
     change_if_confirmed(&console, call, confirmation).await
 }
 
-/// Makes a change. If it would delete messages, the operator must have typed the queue's name as a
-/// confirmation. Without one, nothing is changed, and the reply only says what the change `would_delete`.
+/// Changes the attributes of a queue. If that would delete messages, the operator must have typed
+/// the queue's name as a confirmation. Without one, nothing is changed, and the field
+/// `would_delete` of the reply says what would be lost.
 async fn change_if_confirmed(
     console: &ConsoleRequest,
     change: SetQueueAttributesRequest,

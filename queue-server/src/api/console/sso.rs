@@ -21,7 +21,7 @@ use crate::api::http::{origin_of, peer_ip};
 use crate::oidc::{Federation, OidcError, SignInCode};
 use crate::service::Origin;
 
-/// The roles among which a person can choose.
+/// The most roles that a sign-in offers to a person.
 const MAX_ROLES: usize = 20;
 
 #[derive(Clone)]
@@ -44,7 +44,8 @@ pub(super) fn router(console: Arc<Console>, federation: Arc<Federation>) -> Rout
     Router::new().route("/console/api/sso", get(describe).post(sign_in)).with_state(state)
 }
 
-/// Where the page sends a person. The object is empty if this node has no such issuer.
+/// Tells the page where a person signs in. The object is empty if this node has no issuer for the
+/// console.
 async fn describe(State(sso): State<SingleSignOn>) -> Result<Json<Value>, OidcError> {
     let Some(issuer) = sso.federation.console_issuer() else { return Ok(Json(json!({}))) };
     let config = issuer.config();

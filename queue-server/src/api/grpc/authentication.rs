@@ -41,7 +41,8 @@ use crate::service::{
 /// The only service that needs no key pair. It reveals nothing about queues, keys or nodes.
 const HEALTH: &str = "/grpc.health.v1.Health/";
 const STATUS: &str = "/tercet.admin.v1.Admin/Status";
-/// tonic reads this stream itself, and only while its replies are read.
+/// The calls of reflection. tonic reads their requests itself, and only while the client reads the
+/// replies.
 const REFLECTION: &str = "/grpc.reflection.";
 /// The streaming calls, which have no time limit.
 const CONSUME: &str = "/tercet.queue.v1.Queue/Consume";
@@ -92,7 +93,8 @@ impl CallAuthentication {
             (None, _) => Err(ServiceRefusal::KeyNeeded.into()),
             (_, None) => Err(ServiceRefusal::CredentialsMalformed.into()),
             (_, Some(given)) => match &self.token_sessions {
-                // The exchange logs its failures itself.
+                // `Federation` writes a refused token to the audit log itself, so `?` skips the
+                // logging below.
                 Some(sessions) if given.id().starts_with(ROLE_PREFIX) => {
                     Ok(sessions.authenticate(&self.keys, origin, given).boxed().await?)
                 }

@@ -33,7 +33,8 @@ use crate::service::{CallClass, Caller, QueueService, ServiceError, ServiceOpera
 /// channel has a free slot for it, so no result waits outside the memory budget.
 const MAX_CALLS: usize = MAX_GRPC_STREAMS as usize;
 
-/// A reply keeps the permit of its request until it is read, so that small ones count too.
+/// A reply with the permit of its request. The permit is kept until the client has read the reply,
+/// so that small replies count against a budget too.
 struct ChargedReply {
     reply: ExchangeReply,
     permit: BudgetPermit,

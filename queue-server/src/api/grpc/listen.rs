@@ -132,7 +132,7 @@ fn reflection(audience: Audience) -> ReflectionBuilder<'static> {
     builder
 }
 
-/// Keeps gRPC's health equal to `/readyz`.
+/// Makes gRPC's health service report the same readiness as `/readyz`.
 async fn report_health(service: QueueService, reporter: HealthReporter) {
     let node = service.node();
     report_grpc_health(&reporter, &PUBLIC_SERVICES, node.shutdown(), || async {

@@ -1,4 +1,5 @@
-//! Limits the unread responses of calls and streams; see [`ResponseLimits`].
+//! Limits the memory of responses that gRPC clients have not read yet, and how long they are kept;
+//! see [`ResponseLimits`].
 
 use std::collections::VecDeque;
 use std::task::Poll;

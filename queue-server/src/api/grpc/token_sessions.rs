@@ -31,7 +31,8 @@ impl TokenSessions {
         Self { federation, recent: Mutex::new(LruCache::sparse(MAX_SESSIONS)) }
     }
 
-    /// `given` has the id of a role, and a token as its secret.
+    /// Authenticates a caller whose credentials have the id of a role, and an OIDC token as their
+    /// secret.
     ///
     /// Refuses: `KeyWrong`. Errors: `NotApplied` if the token cannot be checked now.
     pub(super) async fn authenticate(

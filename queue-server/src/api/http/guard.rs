@@ -22,7 +22,7 @@ pub(crate) struct Guard {
     config: Config,
     /// The budget for read buffers that have grown, shared among the owners of the connections.
     buffers: SharedBudget,
-    /// The same for a connection's first large request, until it is answered.
+    /// The budget for a connection's first large request, from its arrival until it is answered.
     arrivals: SharedBudget,
 }
 
@@ -158,7 +158,7 @@ impl Guard {
             return Some("a web page may call this server only if --cors names its origin");
         }
 
-        // A browser names the origin of every POST.
+        // A browser sends `Origin` with every POST, so a POST without it comes from a program.
         let is_program = is_post && !has_origin;
         let is_public = !self.config.http.ip().is_loopback() && !is_browser;
         let is_probe = matches!(path, "/healthz" | "/readyz");

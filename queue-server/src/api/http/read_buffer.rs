@@ -20,12 +20,12 @@ pub(super) struct ReadBuffer(Arc<Mutex<Charges>>);
 struct Charges {
     /// The bytes that were read since the last response.
     read_bytes: usize,
-    /// For the read buffer, once a large request has made it grow.
+    /// The permit for the read buffer, once a large request has made it grow.
     buffer: Option<BudgetPermit>,
     /// The owner's budget for large requests that are not yet answered. Before a caller has
     /// authenticated, the limit on unauthenticated connections applies instead.
     arrivals: Option<Budget>,
-    /// For the read buffer, until that request is answered.
+    /// The permit for the read buffer while the first large request is not yet answered.
     arrival: Option<BudgetPermit>,
 }
 

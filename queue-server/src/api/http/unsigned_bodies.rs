@@ -27,7 +27,8 @@ impl BodyBuffers {
         Self { reader: BodyReader::new(max_bytes), budget }
     }
 
-    /// Reads a body to its end, and charges it to its client's address.
+    /// Reads a body to its end, and charges it to its client's address. Fails if the body is too
+    /// large, does not arrive in time, or exceeds the budget of that address.
     pub(crate) async fn read(&self, peer: IpAddr, body: Body) -> Result<ChargedBody, BodyError> {
         self.reader.read(body, || self.budget.of_address(Some(peer))).await
     }

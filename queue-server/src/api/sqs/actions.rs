@@ -58,7 +58,7 @@ pub(super) struct SqsCall<'a> {
     pub(super) chaos: Option<&'a Chaos>,
     /// How long the call has waited for admission.
     pub(super) throttled_for: Duration,
-    /// How often a test server was reset before the call began.
+    /// How many times `tercet dev` was reset before the call began. It is always 0 on a real node.
     pub(super) earlier_resets: u64,
 }
 

@@ -19,9 +19,9 @@ use super::errors::{SqsErrorKind, SqsResult};
 use super::response::EncodedResponse;
 use crate::service::{self, ServiceResult};
 
-/// One of this many short polls is empty.
+/// On average, one in this many short polls is empty.
 const EMPTY_POLL_ODDS: u32 = 4;
-/// One of this many calls fails.
+/// On average, one in this many calls fails.
 const FAILURE_ODDS: u32 = 20;
 /// A receive chooses among the messages that it asks for, and this many after them.
 const REORDERED_MESSAGES: u32 = 5;
@@ -55,8 +55,9 @@ impl Chaos {
         self.rng.lock().random_ratio(1, odds)
     }
 
-    /// Runs an action, or injects a failure. Only the first attempt of an AWS SDK can fail, so code that relies
-    /// on its retries passes with every seed. So do clients that never retry, such as Celery's pollers.
+    /// Runs an action, or injects a failure. Only the first attempt of an AWS SDK can fail, so code
+    /// that relies on the SDK's retries passes with every seed. Clients without an SDK, such as
+    /// Celery's pollers, never retry, and get no failures.
     pub(super) async fn run(
         &self,
         call: &SqsCall<'_>,
@@ -109,7 +110,7 @@ impl Chaos {
             request.max_messages += REORDERED_MESSAGES;
         }
 
-        // The service has shuffled them.
+        // The service returns the messages in a random order, so any of them may be the surplus.
         let mut messages = call.receive_with_retries(|| request.clone()).await?;
         if messages.len() > wanted {
             let surplus = messages.drain(wanted..).map(|message| message.delivery_number).collect();

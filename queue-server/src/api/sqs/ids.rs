@@ -49,6 +49,7 @@ pub(super) fn decode_json(text: &str) -> Option<Value> {
     serde_json::from_slice(&bytes).ok()
 }
 
+/// Fails with `ReceiptHandleIsInvalid` if the handle is malformed, or belongs to another queue.
 pub(super) fn parse_receipt_handle(text: &str, queue: &str) -> SqsResult<ReceiptHandle> {
     ReceiptHandle::decode(text, queue).map_err(|error| {
         SqsErrorKind::ReceiptHandleIsInvalid.because(match error {

@@ -378,7 +378,8 @@ impl SqsCall<'_> {
 
         if let (Some(policy), Some(text)) = (&change.set.dead_letter, given.get("RedrivePolicy"))
             && !policy.queue.is_empty()
-// A caller without this permission can only repeat the creation of a queue that has this policy.
+            // A caller without this permission can only repeat the creation of a queue that has
+            // this policy.
             && self.caller.may(Permission::Manage, queue)
         {
             self.check_dead_letter_target(queue, &policy.queue, text).await?;

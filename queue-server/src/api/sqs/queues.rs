@@ -69,7 +69,8 @@ impl SqsCall<'_> {
             }));
         }
 
-        // This is enough to repeat the creation of an existing queue. For a new one the service checks more.
+        // The permission to read is enough to repeat the creation of an existing queue. For a new
+        // queue, the service checks further permissions.
         self.authorize(Permission::Read, queue)?;
 
         let defaults = QueueAttributes::default();

@@ -168,8 +168,9 @@ impl SqsCall<'_> {
         service::local_default_wait_s(self.service, queue).map(|seconds| seconds * 1_000)
     }
 
-    /// Subtracts the time spent waiting for admission from the wait time. A long poll keeps at least 1 ms,
-    /// because a limit that makes a long poll wait refuses a short poll.
+    /// Subtracts the time spent waiting for admission from the wait time. A long poll keeps at
+    /// least 1 ms, so that it stays a long poll: at a limit of the queue, a long poll waits, but a
+    /// short poll is refused.
     fn wait_left_ms(&self, queue: &str, given_ms: Option<u32>) -> Option<u32> {
         if self.throttled_for.is_zero() {
             return given_ms;

@@ -82,7 +82,7 @@ pub(super) fn stored_messages(message_ids: Vec<String>, sequences: &[u64]) -> Ve
     stored.collect()
 }
 
-/// Which ids all entries of a call have.
+/// Whether every entry of a call has a message group id, and a deduplication id.
 struct FifoIds {
     has_groups: bool,
     has_dedup_ids: bool,

@@ -1,5 +1,5 @@
 //! The attributes of a topic, and the actions that edit its policy. As for a queue, the policy is
-//! stored and returned, not enforced.
+//! stored and returned, and grants nothing. Only a statement that demands TLS is enforced.
 
 use std::ops::RangeInclusive;
 

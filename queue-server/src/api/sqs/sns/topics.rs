@@ -35,7 +35,8 @@ impl SqsCall<'_> {
             return Err(invalid("DataProtectionPolicy Reason: Tercet does not inspect messages"));
         }
 
-        // This is enough to repeat the creation of an existing topic. For a new one the service checks more.
+        // The permission to read is enough to repeat the creation of an existing topic. For a new
+        // topic, the service checks further permissions.
         self.authorize(Permission::Read, topic)?;
 
         let mut change =
@@ -121,7 +122,7 @@ impl SqsCall<'_> {
         Ok(json!({"Topics": topics, "NextToken": token}))
     }
 
-    /// No topic has one, but Terraform and CloudFormation ask.
+    /// No topic has a data protection policy, but Terraform and CloudFormation ask for it.
     pub(super) async fn get_data_protection_policy(&self, params: SnsParams) -> SqsResult<Value> {
         self.read_resource(&params).await?;
         Ok(json!({}))
