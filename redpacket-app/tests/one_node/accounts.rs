@@ -4,11 +4,15 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
+use redpacket_proto::ledger::v1::FindAccountRequest;
+use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use serde_json::{Value, json};
+use tonic::transport::{Channel, Endpoint};
 
 use crate::codes;
+use crate::grpc_helpers::{assert_refused, with_token};
 use crate::http_api::HttpResponse;
-use crate::node::{Node, WAIT_TIMEOUT};
+use crate::node::{Node, PROGRAM_CREDENTIAL, WAIT_TIMEOUT, id};
 
 const PASSWORD: &str = "correct horse";
 const NEW_PASSWORD: &str = "battery staple";
@@ -35,6 +39,11 @@ impl<'a> Device<'a> {
         Self { node, user, token }
     }
 
+    /// The id of the user's wallet, as the gRPC API takes it.
+    fn wallet(&self) -> bytes::Bytes {
+        id(u128::from_str_radix(&self.user, 16).expect("an id is hexadecimal"))
+    }
+
     fn account(&self) -> HttpResponse {
         self.node.get(&format!("/api/account?user={}", self.user), Some(&self.token))
     }
@@ -56,6 +65,29 @@ fn sign_up_form(username: &str) -> Value {
 fn sign_in(node: &Node, username: &str, password: &str) -> HttpResponse {
     let form = json!({ "username": username, "password": password, "device": "other" });
     node.post("/api/sign-in", &form, None)
+}
+
+/// A client that connects on its first call.
+fn ledger_client(node: &Node) -> LedgerClient<Channel> {
+    let endpoint = Endpoint::try_from(format!("http://{}", node.grpc)).expect("an address");
+    LedgerClient::new(endpoint.connect_lazy())
+}
+
+#[tokio::test]
+async fn the_username_of_an_interrupted_sign_up_names_no_account() {
+    let node = Node::start(&[]);
+    let request = FindAccountRequest { username: "ann".to_owned() };
+    node.make_read_only(&[2, 4]);
+    assert_eq!(node.post("/api/sign-up", &sign_up_form("ann"), None).status, 503);
+
+    let found =
+        ledger_client(&node).find_account(with_token(PROGRAM_CREDENTIAL, request.clone())).await;
+    assert_refused(found, codes::ACCOUNT_UNKNOWN, "anybody can still take the username");
+
+    node.unlock();
+    let owner = Device::new(&node, &node.post("/api/sign-up", &sign_up_form("ann"), None));
+    let found = ledger_client(&node).find_account(with_token(PROGRAM_CREDENTIAL, request)).await;
+    assert_eq!(found.expect("the sign-up is complete").into_inner().account, owner.wallet());
 }
 
 #[test]

@@ -159,12 +159,20 @@ fn staleness(max_stale_ms: u64) -> Result<Duration, Failure> {
     }
 }
 
-/// Refuses: `UsernameInvalid`, `AccountUnknown`.
+/// Finds the account of the user with a username. Refuses: `UsernameInvalid`, `AccountUnknown`.
 pub(super) async fn find(
     app: &App,
     request: &FindAccountRequest,
 ) -> Result<FindAccountReply, Failure> {
-    let user = app.sets.find_username(&parse_username(&request.username)?).await?;
-    let account = user.ok_or(Refusal::AccountUnknown)?.account();
+    let username = parse_username(&request.username)?;
+    let user = app.sets.find_username(&username).await?.ok_or(Refusal::AccountUnknown)?;
+    let account = user.account();
+
+    // An interrupted sign-up has no login. Anybody can complete it, and would then own the account.
+    let set = home_of(app, account).await?;
+    if set.access.logins.get(user).await?.username != username {
+        return Err(Refusal::AccountUnknown.into());
+    }
+
     Ok(FindAccountReply { account: account.0.to_be_bytes().to_vec().into() })
 }
