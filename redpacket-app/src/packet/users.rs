@@ -2,25 +2,29 @@
 
 use redpacket_packets::{Command, Refusal, UserId, read};
 
-use crate::failure::{self, Failure};
+use crate::failure::{self, Failure, after_commit};
 use crate::packet::RedPacket;
 use crate::packet::chats::commit;
 use crate::sets::{SetCall, SetShards};
 
 impl RedPacket {
     /// Registers a user and opens a wallet with `fund_fen` in it. Refuses: as the packet command
-    /// `RegisterUser` and the ledger operation `OpenAccount`.
+    /// `RegisterUser` and the ledger operation `OpenAccount`. Errors: `Unknown` if the user may
+    /// exist without a wallet. A repeat then completes the registration.
     pub(crate) async fn register(
         &self,
         user: UserId,
         name: &str,
         fund_fen: i64,
     ) -> Result<(), Failure> {
+        // A user is never removed or renamed, so the ledger is asked before anything is written.
+        self.tenpay.accounts.check_can_open_wallet(user).await?;
+
         // Register the user first: the name may be refused, which would leave a funded wallet
         // without an owner.
         commit(&self.shards.packets, &Command::RegisterUser { user, name: name.to_owned() })
             .await?;
-        self.tenpay.accounts.open_wallet(user, fund_fen).await
+        self.tenpay.accounts.open_wallet(user, fund_fen).await.map_err(after_commit)
     }
 }
 

@@ -58,6 +58,33 @@ pub(crate) struct Accounts {
 }
 
 impl Accounts {
+    /// Checks that the ledger would open the user's wallet now, and changes nothing.
+    ///
+    /// Refuses: `AccountClosed`, `AccountDiffers`. Errors: `NotApplied` if the ledger is down or
+    /// read-only, or if its disks are nearly full.
+    pub(crate) async fn check_can_open_wallet(&self, user: UserId) -> Result<(), Failure> {
+        let ledger = &self.shards.ledger;
+        let key = AccountKey::Customer(user.account());
+        let existing =
+            ledger.read_linearizable(|state| LedgerView::over(state.rows).account(key)).await?;
+
+        if ledger.raft.is_read_only() {
+            let reason = format!("the ledger of set {} is read-only", self.shards.id);
+            return Err(Failure::NotApplied(reason));
+        }
+        ledger.raft.check_disk_space()?;
+
+        let Some(account) = existing else { return Ok(()) };
+        let is_in_yuan = account.currency == Currency::CNY;
+        match account.customer() {
+            Some(customer) if !customer.is_open() => {
+                Err(redpacket_ledger::Refusal::AccountClosed.into())
+            }
+            Some(customer) if customer.kind == CustomerKind::User && is_in_yuan => Ok(()),
+            _ => Err(redpacket_ledger::Refusal::AccountDiffers.into()),
+        }
+    }
+
     /// Opens a user's wallet with the initial limits, and funds it once. Refuses: as the ledger's
     /// `OpenAccount` and `Fund`.
     pub(crate) async fn open_wallet(&self, user: UserId, fund_fen: i64) -> Result<(), Failure> {

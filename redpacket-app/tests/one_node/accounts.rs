@@ -4,14 +4,14 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use redpacket_proto::ledger::v1::FindAccountRequest;
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
+use redpacket_proto::ledger::v1::{AccountKind, FindAccountRequest, OpenAccountRequest};
 use serde_json::{Value, json};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::codes;
 use crate::grpc_helpers::{assert_refused, with_token};
-use crate::http_api::HttpResponse;
+use crate::http_api::{HttpResponse, hex_id};
 use crate::node::{Node, PROGRAM_CREDENTIAL, WAIT_TIMEOUT, id};
 
 const PASSWORD: &str = "correct horse";
@@ -99,6 +99,34 @@ fn a_failed_sign_up_leaves_its_username_free() {
     node.unlock();
     (form["recovery_code"], form["name"]) = (json!(NEW_RECOVERY_CODE), json!("Anna"));
     assert_eq!(Device::new(&node, &node.post("/api/sign-up", &form, None)).account().status, 200);
+}
+
+#[test]
+fn a_sign_up_that_the_ledger_cannot_take_leaves_its_username_free() {
+    let node = Node::start(&[]);
+    node.make_read_only(&[1, 3]);
+    let mut form = sign_up_form("ann");
+    assert_eq!(node.post("/api/sign-up", &form, None).status, 503);
+
+    node.unlock();
+    form["name"] = json!("Anna");
+    assert_eq!(node.post("/api/sign-up", &form, None).status_and_code(), OK);
+}
+
+#[tokio::test]
+async fn a_refused_registration_leaves_no_user() {
+    let node = Node::start(&[]);
+    let open =
+        OpenAccountRequest { account: id(7), kind: AccountKind::Merchant.into(), currency: 0 };
+    ledger_client(&node).open_account(with_token(PROGRAM_CREDENTIAL, open)).await.expect("opened");
+
+    let user = json!({ "user": hex_id(7), "name": "Ann" });
+    let registered = node.post("/api/register", &user, Some(PROGRAM_CREDENTIAL));
+    assert_eq!(registered.status_and_code(), (409, codes::from_ledger(codes::ACCOUNT_DIFFERS)));
+
+    let chat = json!({ "user": hex_id(7), "chat": hex_id(9), "name": "chat" });
+    let created = node.post("/api/chats", &chat, Some(PROGRAM_CREDENTIAL));
+    assert_eq!(created.status_and_code(), (404, codes::USER_UNKNOWN));
 }
 
 #[test]

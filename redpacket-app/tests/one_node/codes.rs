@@ -56,6 +56,7 @@ pub(crate) const ACCOUNT_UNKNOWN: u16 = 20;
 pub(crate) const DEBIT_UNKNOWN: u16 = 21;
 pub(crate) const CREDIT_UNKNOWN: u16 = 22;
 pub(crate) const DEBIT_CLOSED: u16 = 24;
+pub(crate) const ACCOUNT_DIFFERS: u16 = 27;
 pub(crate) const CURRENCY_MISMATCH: u16 = 29;
 pub(crate) const INSUFFICIENT_FUNDS: u16 = 34;
 pub(crate) const MAX_BALANCE_EXCEEDED: u16 = 35;
