@@ -18,7 +18,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::access::session::UserSession;
 use crate::access::{Access, AccessNode};
-use crate::failure::{self, Failure, RequestError, after_commit};
+use crate::failure::{self, Failure, RequestError, after_commit, after_partial_change};
 use crate::ids::derive_id;
 use crate::limits::{ACCOUNT_PASSWORD_CHARS, SIGN_IN_COUNT_SLOTS, USERNAME_BYTES};
 use crate::pay::payment_passwords::check_strength;
@@ -281,7 +281,7 @@ pub(crate) async fn replace_recovery_code(
 /// used up first, so an interrupted reset cannot leave it valid. A repeat completes the reset.
 ///
 /// Refuses: `PasswordWeak`, `PasswordCommon`, `RecoveryCodeWrong`, `RecoveryCodeReused`,
-/// `LockedOut`.
+/// `LockedOut`. Errors: `Unknown` if the code may be used up.
 pub(crate) async fn reset_pay_password(
     set: &Access,
     user: UserId,
@@ -316,7 +316,8 @@ pub(crate) async fn reset_pay_password(
         };
     }
 
-    set.pay.passwords.reset(user, pay_password).await.map_err(after_commit)?;
+    // Only the new code is valid now. After a refusal, the client would discard it.
+    set.pay.passwords.reset(user, pay_password).await.map_err(after_partial_change)?;
     let finish = set.logins.update(user, |login, _| {
         login.unfinished_reset = [0; 32];
         Ok(())

@@ -5,7 +5,9 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
-use redpacket_proto::ledger::v1::{AccountKind, FindAccountRequest, OpenAccountRequest};
+use redpacket_proto::ledger::v1::{
+    AccountKind, CloseAccountRequest, FindAccountRequest, OpenAccountRequest,
+};
 use serde_json::{Value, json};
 use tonic::transport::{Channel, Endpoint};
 
@@ -329,4 +331,20 @@ fn reset_of_the_payment_password_uses_up_the_code_and_tells_the_owner() {
     let change = json!({ "current_password": "246802", "password": "135790" });
     assert_eq!(owner.post("/api/pay-password", change), OK);
     assert_eq!(reset(NEW_RECOVERY_CODE, third_code, "246802"), OK);
+}
+
+#[tokio::test]
+async fn reset_that_has_used_up_the_code_is_not_reported_as_refused() {
+    let node = Node::start(&[]);
+    let owner = Device::new(&node, &node.post("/api/sign-up", &sign_up_form("ann"), None));
+    // The ledger refuses to store a password for a closed account.
+    let close = with_token(PROGRAM_CREDENTIAL, CloseAccountRequest { account: owner.wallet() });
+    ledger_client(&node).close_account(close).await.expect("the wallet is empty");
+
+    let form = json!({
+        "recovery_code": RECOVERY_CODE, "new_recovery_code": NEW_RECOVERY_CODE,
+        "pay_password": "246802",
+    });
+    assert_eq!(owner.post("/api/account/pay-password", form), (504, 0));
+    assert!(owner.account().body["recovered_ms"].as_u64() > Some(0), "the code is used up");
 }
