@@ -13,7 +13,7 @@ use redpacket_packets::{Command, Login, LoginSession, Refusal, Reply, UserId, re
 use tercet_machine::TimestampMs;
 
 use crate::access::session::UserSession;
-use crate::failure::{Failure, RequestError, after_commit, unexpected};
+use crate::failure::{Failure, RequestError, after_commit, after_partial_change, unexpected};
 use crate::limits::{
     COMMAND_TIMEOUT, MAX_CACHE_KEYS, MAX_DEVICE_NAME_CHARS, MAX_LOGIN_WRITE_ATTEMPTS,
 };
@@ -40,11 +40,28 @@ impl Logins {
 
     /// Changes a login. If another write comes first, the login is read again and `change` is
     /// called again. That write may have been an earlier attempt of this call, so `change` must be
-    /// idempotent. Refuses: as `change` and [`Command::PutLogin`].
+    /// idempotent.
+    ///
+    /// Refuses: as `change` and [`Command::PutLogin`]. Errors: `Unknown` instead of any other
+    /// failure if an earlier attempt may have been written.
     pub(crate) async fn update(
         &self,
         user: UserId,
+        change: impl FnMut(&mut Login, TimestampMs) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let mut revisions_in_doubt = Vec::new();
+        let updated = self.try_update(user, change, &mut revisions_in_doubt).await;
+        if revisions_in_doubt.is_empty() { updated } else { updated.map_err(after_partial_change) }
+    }
+
+    /// Runs the attempts of [`Self::update`]. `revisions_in_doubt` gets the revisions that were
+    /// refused and may have been written nevertheless. That happens if a proposal loses its reply,
+    /// and another request writes the next revision before the proposal is repeated.
+    async fn try_update(
+        &self,
+        user: UserId,
         mut change: impl FnMut(&mut Login, TimestampMs) -> Result<(), Failure>,
+        revisions_in_doubt: &mut Vec<u64>,
     ) -> Result<(), Failure> {
         let shard = &self.shards.packets;
         for _ in 0..MAX_LOGIN_WRITE_ATTEMPTS {
@@ -53,6 +70,9 @@ impl Logins {
             });
             let (stored, now) = read.await?;
             let stored = stored.unwrap_or_default();
+
+            // If a refused revision is still the stored one, another request has written it.
+            revisions_in_doubt.retain(|revision| *revision != stored.revision);
 
             let mut login = stored.clone();
             login.sessions.retain(|session| now < session.ends);
@@ -69,7 +89,9 @@ impl Logins {
                 Reply::Done => {
                     return shard.wait_applied(applied.commit.index).await.map_err(after_commit);
                 }
-                Reply::Refused(Refusal::LoginChanged) => {}
+                Reply::Refused(Refusal::LoginChanged) => {
+                    revisions_in_doubt.push(stored.revision + 1);
+                }
                 Reply::Refused(refusal) => return Err(refusal.into()),
                 other => return Err(unexpected(&other)),
             }
