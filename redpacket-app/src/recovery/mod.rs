@@ -20,7 +20,7 @@ use tercet_replica::RaftNode;
 use self::packets::VoidPacket;
 use crate::audit::Report;
 use crate::audit::cluster::{JobProgress, audit_set};
-use crate::failure::Failure;
+use crate::failure::{Failure, after_partial_change};
 use crate::limits::{MAX_LISTED_DIFFERENCES, MAX_UNLOCK_AUDITS};
 use crate::sets::{GetReadOnly, ReadOnly, Sets};
 
@@ -54,10 +54,31 @@ pub(crate) struct Unlock {
 }
 
 impl Unlock {
-    /// Errors: a set does not answer. Then the others cannot be compared with it.
+    /// Compares the recovered sets with all others, and unlocks those in which nothing differs.
+    ///
+    /// Fails if a set does not answer, because the others cannot be compared with it. The failure
+    /// is `Unknown` if a difference may have been booked, or a shard was unlocked.
     pub(crate) async fn run(self) -> Result<Unlocking, Failure> {
         let ids = self.sets.current_ids().await?;
         let recovered = self.recovered_sets(&ids).await?;
+
+        let mut has_unlocked = false;
+        let result = self.unlock_sets(&ids, recovered, &mut has_unlocked).await;
+        if has_unlocked || self.books_differences {
+            result.map_err(after_partial_change)
+        } else {
+            result
+        }
+    }
+
+    /// Compares the `recovered` sets with the sets `ids`, and unlocks them if nothing differs.
+    /// Sets `has_unlocked` as soon as one shard is writable again.
+    async fn unlock_sets(
+        &self,
+        ids: &[SetId],
+        recovered: Vec<(SetId, Vec<ShardId>)>,
+        has_unlocked: &mut bool,
+    ) -> Result<Unlocking, Failure> {
         let mut result = Unlocking { report: Report::new(), ..Unlocking::default() };
 
         // The payments of all sets come first: an audit compares its set with the other recovered ones.
@@ -93,6 +114,7 @@ impl Unlock {
                 // so the next audit does not report them as late.
                 for shard in shards {
                     self.replica.unlock(shard).await?;
+                    *has_unlocked = true;
                 }
                 tracing::info!(set = set.0, "the recovered set is writable again");
                 result.unlocked.push(set);
