@@ -19,7 +19,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::admin::node_number;
 use super::audit_log::OperatorCall;
-use super::convert::Reply;
+use super::convert::{Reply, app_status};
 use super::service::ApiService;
 use crate::failure::RequestError;
 
@@ -192,7 +192,7 @@ impl Members for ApiService {
         if !dry_run {
             let call = OperatorCall::begin(&request, "ReleaseShard");
             let result = replica.activate(ShardId(shard)).await;
-            call.finish(result.map_err(|error| unknown(&error.to_string(), Hint::default())))?;
+            call.finish(result.map_err(app_status))?;
         }
         Ok(Response::new(ReleaseShardReply { waiting }))
     }
