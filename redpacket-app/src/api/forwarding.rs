@@ -272,7 +272,8 @@ impl ResponsePart {
 
         // gRPC reports a broken stream in its trailers. HTTP can only abort the body.
         if self.is_broken {
-            let failure = Failure::NotApplied("the stream has ended".to_owned());
+            // The request has run, and a large reply, as that of a batch, also comes in parts.
+            let failure = Failure::Unknown("the rest of the response was lost".to_owned());
             let mut trailers = HeaderMap::new();
             let has_status = protocol == Protocol::Grpc
                 && app_status(failure.clone()).add_header(&mut trailers).is_ok();
@@ -456,4 +457,22 @@ async fn read_part(body: &mut Body, stream: u64, max_wait: Duration) -> Response
         part.stream = None;
     }
     ResponsePart { data: data.into(), ..part }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_proto::outcome::{Outcome, outcome_of};
+
+    use super::{Protocol, ResponsePart};
+
+    #[test]
+    fn a_response_that_breaks_off_has_an_unknown_outcome() {
+        let part = ResponsePart { is_broken: true, ..ResponsePart::default() };
+        let frame = part.into_frames(Protocol::Grpc).pop().expect("there is a frame");
+        let frame = frame.expect("gRPC does not abort the body");
+        let trailers = frame.trailers_ref().expect("the last frame has the trailers");
+
+        let status = tonic::Status::from_header_map(trailers).expect("they have a status");
+        assert!(matches!(outcome_of(&status), Outcome::Unknown(_)), "{status:?}");
+    }
 }
