@@ -81,7 +81,12 @@ impl<T: Clone + Send + Sync + 'static> OperatorJobs<T> {
         };
 
         // After the timeout the caller gets the progress.
-        let _ = timeout(AUDIT_POLL, result.wait_for(Option::is_some)).await;
+        let has_panicked =
+            matches!(timeout(AUDIT_POLL, result.wait_for(Option::is_some)).await, Ok(Err(_)));
+        if has_panicked {
+            let reason = "the job has ended without a result; see the log of this node";
+            return OperatorJob::Ended(Err(Failure::Unknown(reason.to_owned())));
+        }
 
         let ended = result.borrow().clone();
         match ended {
@@ -152,5 +157,21 @@ pub(crate) async fn audit_set(
                 return Err(Failure::NotApplied(format!("cannot audit set {set}: {failure}")));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::lazy;
+
+    use super::{Failure, OperatorJob, OperatorJobs};
+
+    #[tokio::test]
+    async fn a_job_that_panics_has_ended() {
+        let jobs = OperatorJobs::<()>::default();
+        let work = lazy(|_| -> Result<(), Failure> { panic!("a bug in the job") });
+
+        let state = jobs.request(0, |_| work).await;
+        assert!(matches!(state, OperatorJob::Ended(Err(Failure::Unknown(_)))), "{state:?}");
     }
 }
