@@ -82,7 +82,7 @@ pub enum NodeError {
     /// An address or key of the queue is invalid.
     #[error("invalid queue configuration: {0}")]
     Queue(#[from] tercet_client::Error),
-    /// The gRPC or HTTP server stopped unexpectedly.
+    /// A server, or a task without which the node cannot serve, stopped unexpectedly.
     #[error("a server has stopped: {0}")]
     Server(#[from] ServerExit),
     /// A write or an fsync has failed. The process must end at once, without a clean stop.
@@ -90,7 +90,7 @@ pub enum NodeError {
     DiskFailure(String),
 }
 
-/// How the gRPC or HTTP server has ended.
+/// How a server, or a task without which the node cannot serve, has ended.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerExit {
     /// It has returned although the node was not stopping.
@@ -214,7 +214,7 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
     };
 
     let app = new_app(&config, &replica, &directory, &tls, keys, secrets.programs)?;
-    let notifier =
+    let mut notifier =
         phone_threads.spawn(Arc::clone(&app.red_packet.notifier).run(Arc::clone(&app.sets)));
 
     let (stop_sender, stopped) = watch::channel(false);
@@ -232,6 +232,8 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
         error = data_key::maintain(&directory, &secrets.session_keys) => Err(error.into()),
         exit = &mut grpc => Err(ServerExit::of(exit).into()),
         exit = &mut http => Err(ServerExit::of(exit.map(Ok)).into()),
+        exit = &mut notifier => Err(ServerExit::of(exit.map(Ok)).into()),
+        Some(exit) = hosting.join_next() => Err(ServerExit::of(exit.map(Ok)).into()),
         reason = replica.failed() => return Err(NodeError::DiskFailure(reason)),
     };
     drop(monitor);

@@ -4,6 +4,7 @@ pub(crate) mod call_table;
 mod workers;
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use redpacket_packets::{PacketsMachine, SetId};
 use tercet_machine::{Machine, ShardId};
 use tercet_replica::{RaftGroup, RaftNode, Replicas, StartError};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::app::App;
@@ -179,6 +181,7 @@ async fn serve(
             set.shards.is_given_up.send_replace(true);
         }
         () = stopped(&mut stop) => {}
+        never = log_failed_workers(id, &mut workers) => match never {},
     }
 
     drop(served);
@@ -191,4 +194,15 @@ async fn serve(
     // A closed replica stays listed for a moment.
     sleep(POLL_INTERVAL).await;
     id
+}
+
+/// Logs each worker of a set that panics. The node keeps serving, because the same data would
+/// make the worker panic on the other nodes too.
+async fn log_failed_workers(set: SetId, workers: &mut JoinSet<()>) -> Infallible {
+    while let Some(exit) = workers.join_next().await {
+        if let Err(error) = exit {
+            tracing::error!(set = set.0, %error, "a worker has failed; restart this node");
+        }
+    }
+    std::future::pending().await
 }
