@@ -238,6 +238,10 @@ pub(crate) struct Secrets {
 
 impl Config {
     /// Checks the flags that depend on each other.
+    ///
+    /// # Errors
+    ///
+    /// Fails if they contradict each other, or if a listener would be unsafe at its address.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let members = self.member_map();
         if !members.contains_key(&self.node) {

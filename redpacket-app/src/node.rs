@@ -139,7 +139,11 @@ impl NodeError {
 
 /// Runs a node until `stop` completes.
 ///
-/// Boxed, so that the server is not compiled again in the crate that calls it.
+/// The future is boxed, so that the server is not compiled again in the crate that calls it.
+///
+/// # Errors
+///
+/// Fails if the node cannot start, or if it has to stop early, as after a failure of its disk.
 pub fn run(
     config: Config,
     stop: LocalBoxFuture<'static, ()>,
@@ -194,7 +198,8 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
         restore(&replica, backup, &backup_keys, &config).await?;
     }
 
-    // The published key of local clusters proves nothing.
+    // Without `--backup-key` the node uses the key of local clusters. That key is public, so
+    // knowing it must not allow a caller to take backups.
     let backup_keys = if config.backup_key.is_some() { backup_keys } else { BackupKeys::default() };
     let mut grpc = tercet_runtime::spawn(api::grpc::serve(
         grpc,
@@ -252,7 +257,7 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
 
 /// Limits the connections, so that the shards have enough file descriptors.
 fn connection_limiter(config: &Config) -> ConnectionLimiter {
-    // The directory, and at first at most all sets.
+    // A node has the directory, and at its start at most the two shards of each set.
     let shards = 1 + 2 * usize::from(config.sets);
     let reserved = tercet_replica::limits::reserved_descriptors(shards);
     ConnectionLimiter::new(MAX_CONNECTIONS, reserved)

@@ -43,8 +43,12 @@ impl BatchingClient {
         Self { queue }
     }
 
-    /// Books a transfer. After [`CallError::Unknown`] it may still be booked: repeat it with the
-    /// same id.
+    /// Books a transfer.
+    ///
+    /// # Errors
+    ///
+    /// [`CallError::Refused`] if the server rejects the transfer. After [`CallError::Unknown`] it
+    /// may still be booked: repeat it with the same id.
     pub async fn transfer(&self, transfer: Transfer) -> Result<TransferReceipt, CallError> {
         let (reply, result) = oneshot::channel();
         let queued = QueuedTransfer { transfer, reply };

@@ -14,7 +14,10 @@ use crate::transfer::{Id, Transfer, TransferReceipt};
 /// Books one transfer. If the payer's balance is too low, the server first books the payer's
 /// pending credits, which are claimed shares of red packets that are not in the balance yet.
 ///
-/// After [`CallError::Unknown`] the transfer may still be booked: repeat it with the same id.
+/// # Errors
+///
+/// [`CallError::Refused`] if the server rejects the transfer. [`CallError::Unknown`] if there is no
+/// answer within `timeout`. Then the transfer may still be booked: repeat it with the same id.
 pub async fn book(
     endpoints: &Endpoints,
     timeout: Duration,
@@ -52,7 +55,11 @@ pub struct BatchResult {
 
 /// Books 1 to 8192 transfers in one call. They are independent: one may fail while others succeed.
 ///
-/// After [`CallError::Unknown`] any of them may still be booked: repeat them with the same ids.
+/// # Errors
+///
+/// [`CallError::Refused`] if the server rejects the whole call. The refusal of a single transfer is
+/// not an error, but a part of the result. After [`CallError::Unknown`] any of the transfers may
+/// still be booked: repeat them with the same ids.
 pub async fn book_batch<'a>(
     endpoints: &Endpoints,
     timeout: Duration,

@@ -62,6 +62,11 @@ impl Endpoints {
     /// Repeats a call until the server replies or refuses, or until too little of `timeout` is left
     /// for another attempt. `attempt` must send the same ids each time. If the future is dropped,
     /// the outcome is unknown.
+    ///
+    /// # Errors
+    ///
+    /// [`CallError::Refused`] if the server rejects the call, and [`CallError::Unknown`] if the
+    /// time runs out, even if no attempt was applied.
     pub async fn call<R, A, F>(&self, timeout: Duration, attempt: A) -> Result<R, CallError>
     where
         A: Fn(Channel) -> F,

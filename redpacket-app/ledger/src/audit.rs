@@ -131,7 +131,8 @@ impl LedgerView<'_> {
         Ok(ShardAudit { discrepancies: auditor.discrepancies, checkpoint: auditor.checkpoint })
     }
 
-    /// Whether the journal contains the entries from which `checkpoint` was computed.
+    /// Whether the journal contains the entries from which `checkpoint` was computed. Fails if the
+    /// store fails or a page of the journal is damaged.
     pub fn has_checkpoint(&self, checkpoint: &AuditCheckpoint) -> Result<bool, LoadError> {
         if checkpoint.last == JournalNumber(0) {
             return Ok(true);
@@ -140,7 +141,8 @@ impl LedgerView<'_> {
         Ok(page.hashes == [(checkpoint.last, checkpoint.hash)])
     }
 
-    /// The journal entry that was booked under `key`.
+    /// The journal entry that was booked under `key`, or `None` if no money has moved under it.
+    /// Fails if the store fails or a row is damaged.
     pub fn entry_of(&self, key: IdempotencyKey) -> Result<Option<JournalEntry>, LoadError> {
         let Some(stored) = self.transfer(key)? else { return Ok(None) };
         let Some(number) = stored.effect.journal_number() else { return Ok(None) };

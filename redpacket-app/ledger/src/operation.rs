@@ -288,10 +288,10 @@ pub struct PasswordCheck {
     /// lock the others.
     #[bilrost(tag(2), encoding(tercet_machine::Wide))]
     pub scope: u128,
-    /// Set for an unknown username. Counters for such names share a fixed number of slots, so they
-    /// cannot fill the store. If this attempt creates a counter, it replaces the counter in this
-    /// slot. With `None`, the new counter takes no slot and is never evicted. `ClearPasswordChecks`
-    /// ignores this field.
+    /// Set for a sign-in by username. Anybody can invent usernames, so their counters share a fixed
+    /// number of slots and cannot fill the store. If this attempt creates a counter, it replaces
+    /// the counter in this slot. With `None`, the new counter takes no slot and is never evicted.
+    /// `ClearPasswordChecks` ignores this field.
     #[bilrost(3)]
     pub slot: Option<u32>,
 }

@@ -11,9 +11,10 @@
 //!
 //! Invariant: during a lockout, neither the answer nor the rows depend on the verdict.
 //!
-//! A wrong attempt with an unknown username also creates a counter. To bound the number of such
-//! counters, each occupies a slot that the server picks at random from a fixed range. A new counter
-//! evicts the one in its slot, so an attacker cannot choose which counter to evict.
+//! A wrong sign-in creates a counter for its username, even if no user has that name. To bound the
+//! number of such counters, each occupies a slot that the server picks at random from a fixed
+//! range. A new counter evicts the one in its slot, so an attacker cannot choose which counter to
+//! evict.
 //!
 //! Invariant: a counter refers to a slot if and only if that slot refers to the counter.
 
@@ -51,7 +52,7 @@ struct PasswordAttempts {
     /// Machine time of the last attempt.
     #[bilrost(2)]
     last: TimestampMs,
-    /// The slot that this counter occupies. Only counters of unknown usernames have one.
+    /// The slot that this counter occupies. Only the counters of sign-ins by username have one.
     #[bilrost(3)]
     slot: Option<u32>,
 }

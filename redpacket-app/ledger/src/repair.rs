@@ -25,7 +25,8 @@ use crate::reply::Effect;
 use crate::rows;
 use crate::transaction::{Posting, Transaction};
 
-/// Stands for a customer who appears in no journal. The id is in no set, so nobody has this account.
+/// Takes the place of a customer whom no journal names. The id is in no set, so nobody has this
+/// account.
 pub const UNKNOWN_ACCOUNT: AccountId = AccountId(u128::MAX);
 
 /// A payment between this shard and another, of which only the other one knows.

@@ -18,7 +18,8 @@ pub enum Effect {
     /// The money was debited and is on its way to another shard.
     #[bilrost(2)]
     Sent(JournalNumber),
-    /// The account could not be credited. The money waits in the suspense account for an operator.
+    /// The account could not be credited. The money waits in the suspense account until a server or
+    /// an operator retries the credit.
     #[bilrost(3)]
     InSuspense(JournalNumber),
     /// The money is reserved.
@@ -42,7 +43,7 @@ pub enum Effect {
     /// The pending credit was removed from its account's index, or was not in it.
     #[bilrost(tag(10), message)]
     PendingCreditRemoved,
-    /// The account's limits or password hash are set.
+    /// The account's limits, password hash or merchant settings are set.
     #[bilrost(tag(11), message)]
     Updated,
     /// The payment from another shard could not be credited and is on its way back.

@@ -76,7 +76,8 @@ pub struct LedgerCounts {
     /// Credits on their way to an account.
     #[bilrost(4)]
     pub pending_credits: u64,
-    /// Items in the suspense accounts. An operator must resolve each of them.
+    /// Items in the suspense accounts. The servers retry those that wait for a full wallet, and an
+    /// operator must resolve the others.
     #[bilrost(5)]
     pub suspense_items: u64,
     /// Orders, including closed ones.

@@ -163,7 +163,8 @@ pub fn login(source: &dyn RowSource, user: UserId) -> Result<Option<Login>, Load
     rows::read(source, &rows::login(user))
 }
 
-/// The number of a membership, or `None` if the user is not in the chat. The user is of this set.
+/// The number of a membership, or `None` if the user is not in the chat. `source` must have the
+/// rows of the user's home.
 pub fn membership(
     source: &dyn RowSource,
     chat: ChatId,

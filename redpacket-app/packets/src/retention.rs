@@ -41,15 +41,15 @@ pub struct DroppedPackets {
     /// The highest [`Settled::number`]. The search for more packets to drop begins after it.
     #[bilrost(4)]
     pub last_settled: u64,
-    /// The entry up to which an audit had compared the set's journal with these packets. No later
-    /// entry pays from a dropped packet.
+    /// An audit had compared the set's journal with these packets up to this journal entry. No
+    /// later entry pays from a dropped packet.
     #[bilrost(5)]
     pub audited: u64,
 }
 
 impl Tagged for DroppedPackets {}
 
-/// A packet to drop, with the parts of the keys of its rows.
+/// A packet to drop. The other fields are needed to compute the keys of its rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct SettledPacket {
     /// The packet.
@@ -58,7 +58,8 @@ pub struct SettledPacket {
     /// The number of claimed shares.
     #[bilrost(2)]
     pub taken: u16,
-    /// The luckiest user if of the same set, and the year in which the packet counts.
+    /// The luckiest user, and the year in whose totals the packet counts. It is `None` if there is
+    /// no luckiest user, or if that user's home is another set.
     #[bilrost(3)]
     pub luckiest: Option<(UserId, u16)>,
 }

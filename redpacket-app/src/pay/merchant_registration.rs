@@ -27,8 +27,11 @@ pub(crate) struct MerchantSecrets {
     pub(crate) webhook_secret: String,
 }
 
-/// Registers a merchant of this set, or changes its settings. Refuses: `MerchantNameInvalid`,
-/// `ReturnUrlInvalid`; as the ledger's `OpenAccount`; `WebhookUrlInvalid`.
+/// Registers a merchant of this set, or changes its settings.
+///
+/// Refuses: `MerchantNameInvalid`, `ReturnUrlInvalid`; as the ledger's `OpenAccount`;
+/// `WebhookUrlInvalid`. The queue checks the webhook's address after the account is opened, so that
+/// refusal may leave an empty account without a name.
 pub(crate) async fn register(
     pay: &Pay,
     merchant: AccountId,

@@ -81,7 +81,8 @@ impl Unlock {
     ) -> Result<Unlocking, Failure> {
         let mut result = Unlocking { report: Report::new(), ..Unlocking::default() };
 
-        // The payments of all sets come first: an audit compares its set with the other recovered ones.
+        // Reconcile the payments of all sets before any audit, because an audit compares its set
+        // with the other recovered ones.
         let mut sets_with_unbooked = Vec::new();
         for &(set, _) in &recovered {
             for &peer in ids.iter().filter(|peer| **peer != set) {

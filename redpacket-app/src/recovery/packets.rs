@@ -21,7 +21,8 @@ use crate::failure::{Failure, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
 use crate::sets::{SetCall, SetShards};
 
-/// No claim has this number. Its id pays the rest of an escrow whose refund was booked before.
+/// The share number under which the rest of an escrow is paid if the packet's refund was booked
+/// before. No claim has this number, so its transfer id is free.
 const REST_SHARE: u32 = 0;
 
 /// Voids a packet if `books_differences` is set. Replies with a description of the difference.

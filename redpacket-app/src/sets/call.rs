@@ -149,7 +149,7 @@ impl Sets {
             self.forward(set, PeerCall::Set.encode(&envelope), Repetition::Safe).await?;
         let result = CallResult::decode(forwarded.reply).map_err(undecodable_reply)?.into_reply();
 
-        // "Not applied" is true only of the last attempt.
+        // "Not applied" describes only the last attempt. An earlier one may have had an effect.
         if forwarded.is_repeat { result.map_err(after_commit) } else { result }
     }
 

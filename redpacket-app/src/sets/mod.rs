@@ -115,7 +115,8 @@ impl Sets {
         (0..self.count()).map_while(|number| u16::try_from(number).ok()).map(SetId)
     }
 
-    /// All sets, also one that was added a moment ago. Errors: `NotApplied`.
+    /// All sets, including one that was added a moment ago. It asks about a set that cannot exist,
+    /// which makes this node catch up with the directory. Errors: `NotApplied`, `Busy`.
     pub(crate) async fn current_ids(&self) -> Result<Vec<SetId>, Failure> {
         self.exists(SetId(u16::MAX)).await?;
         Ok(self.ids().collect())

@@ -88,7 +88,8 @@ pub(crate) struct LedgerBatcher {
     proposed_at: ProposedAt,
 }
 
-/// When the first batch was proposed since one last ended. `None` if there has been none since.
+/// When the oldest batch was proposed, counting only those since the last answer. It is `None` if
+/// no batch was proposed since then.
 type ProposedAt = Arc<Mutex<Option<Instant>>>;
 
 impl LedgerBatcher {

@@ -32,8 +32,8 @@ use crate::tenpay::batcher::{LedgerBatcher, LedgerReply};
 use crate::tenpay::settlement::{CreditStatus, SettlementState, wait_for_settlement};
 use crate::tenpay::suspense;
 
-/// Whether an operation begins something. The others finish or undo what has begun, or protect an
-/// account, so they continue while disks are nearly full.
+/// Whether an operation starts new business, which is not accepted while disks are nearly full. The
+/// other operations finish or undo what has begun, or protect an account, so they continue.
 const fn is_new_business(operation: &Operation) -> bool {
     matches!(
         operation,

@@ -24,8 +24,8 @@ pub(crate) enum SettlementState {
     Settled = 1,
     /// The money has left the source account, and the outbox delivers it to the target's shard.
     InTransit = 0,
-    /// The target account cannot be credited. The money waits in the suspense account for an
-    /// operator.
+    /// The target account cannot be credited. The money waits in the suspense account until a
+    /// worker or an operator retries the credit.
     Suspended = 2,
     /// It was suspended, and an operator has booked it to another account.
     Redirected = 3,

@@ -151,7 +151,8 @@ impl PhoneClient {
             }
 
             may_have_happened |= error.may_have_happened();
-            // A node that asks for a retry after a time keeps the caller's place in its queue, so the call stays there.
+            // A node that names a time for the retry keeps the caller's place in its waiting room,
+            // so the retry goes to the same node.
             if !matches!(error, PhoneError::NotApplied { retry_after: Some(_), .. }) {
                 self.leave_node(index);
             }

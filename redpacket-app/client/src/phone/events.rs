@@ -15,7 +15,7 @@ pub struct EventStream {
     bytes_read: usize,
 }
 
-/// What a phone is told.
+/// An event that the server sends to a phone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The first event of a stream. It comes again if the phone falls behind, or joins or leaves a chat.

@@ -129,7 +129,8 @@ pub enum CreditState {
     Waiting,
     /// The wallet could not take it, and an operator has booked it to another account.
     Redirected,
-    /// The state is not told in the reply to a grab, nor for the share of another user.
+    /// The reply does not include the state. That is so for a grab, and for the share of another
+    /// user.
     #[default]
     #[serde(rename = "")]
     Untold,

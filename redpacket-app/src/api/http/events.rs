@@ -145,7 +145,8 @@ impl EventStream {
     }
 }
 
-/// The event depends on its user only by whether the packet is for that user.
+/// Encodes the event of a packet. It differs between users only in whether the packet is for them,
+/// so each of the two forms is encoded once.
 fn packet_event(PacketUpdate { cursor, item, encoded }: &PacketUpdate, user: UserId) -> Bytes {
     let is_for_user = item.item.packet.terms.kind.is_recipient(user, true);
     let cache = if is_for_user { &encoded.for_recipients } else { &encoded.for_others };

@@ -63,7 +63,7 @@ fn order_with_link(app: &App, order: OrderView) -> JsonReply {
     json::reply(object! { order: json::merchant_order(order), pay_url: url, qr_svg: qr_svg })
 }
 
-/// `number` is the merchant's own number for the refund.
+/// Encodes a refund. `number` is the merchant's own number for it.
 fn refund_json(order: OrderId, number: &str, refund: &RefundView) -> impl Serialize + use<> {
     let state = match refund.state {
         SettlementState::Settled => "arrived",
