@@ -413,3 +413,18 @@ fn views_show_what_is_in_effect_and_cmq_only_where_it_is_used() {
     assert!(listed.contains(policy) && listed.contains("work"), "{listed}");
     assert!(!listed.to_lowercase().contains("filters"), "{listed}");
 }
+
+#[test]
+fn several_published_bodies_cannot_share_a_deduplication_id() {
+    let operator = Operator::start(&[]);
+    operator.text("topic create news.fifo");
+    operator.text("queue create inbox.fifo");
+    operator.text("subscription create news.fifo inbox --queue inbox.fifo");
+
+    for bodies in ["a b", "--lines"] {
+        let line = format!("topic publish news.fifo {bodies} --group g --dedup-id d");
+        let (code, text) = operator.run(&line);
+        assert!(code != Some(0) && text.contains("--dedup-id"), "{line}: {text}");
+    }
+    operator.text("topic publish news.fifo a --group g --dedup-id d");
+}

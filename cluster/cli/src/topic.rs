@@ -95,6 +95,7 @@ pub(crate) enum TopicCommand {
         group: String,
         /// Deduplication id. A FIFO topic needs it, unless it was created with --content-dedup.
         #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
+        #[arg(conflicts_with = "lines")]
         dedup_id: String,
     },
 }
@@ -181,6 +182,7 @@ pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Resul
             group,
             dedup_id,
         } => {
+            bodies.check_dedup_id(&dedup_id)?;
             if !routing_key.is_empty() {
                 check_routes_by_key(&client, &topic).await?;
             }
