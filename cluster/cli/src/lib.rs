@@ -28,6 +28,7 @@ mod context;
 mod definitions;
 mod dev;
 pub mod error;
+mod files;
 mod flow;
 mod help;
 mod http_client;

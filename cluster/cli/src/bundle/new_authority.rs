@@ -24,7 +24,7 @@ pub(super) enum Step {
 pub(super) fn take_step(folder: &Folder, step: Step) -> Result<(), Error> {
     let current = folder.secret("ca");
     let next = folder.secret("next-ca");
-    if !is_complete(&next) {
+    if !is_complete(&next)? {
         let Step::Trust = step else { return Err(missing_step("trust")) };
         Authority::init(&next, AUTHORITY_DAYS)?;
     }

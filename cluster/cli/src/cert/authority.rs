@@ -16,6 +16,7 @@ use tercet_net::{AUTHORITY_FILE, CERTIFICATE_FILE, CertName, KEY_FILE};
 use super::SECONDS_PER_DAY;
 use crate::cluster_dir::NodeKind;
 use crate::error::Error;
+use crate::files::is_present;
 
 /// Default validity of a certificate.
 pub(crate) const CERTIFICATE_DAYS: u32 = 365;
@@ -26,8 +27,8 @@ const CLOCK_SKEW: Duration = Duration::from_secs(3600);
 const KEY_ID_BYTES: usize = 8;
 
 /// Whether a directory contains an authority, and not the remains of an interrupted `init`.
-pub(crate) fn is_complete(directory: &Path) -> bool {
-    directory.join(AUTHORITY_KEY_FILE).exists()
+pub(crate) fn is_complete(directory: &Path) -> Result<bool, Error> {
+    is_present(&directory.join(AUTHORITY_KEY_FILE))
 }
 
 /// The name of a node in its certificate.
@@ -56,7 +57,7 @@ pub struct CertificateRequest<'a> {
 impl Authority {
     /// Creates an authority that is valid for `days`. Fails if the directory already contains one.
     pub fn init(directory: &Path, days: u32) -> Result<(), Error> {
-        if is_complete(directory) {
+        if is_complete(directory)? {
             let name = directory.display();
             let reason =
                 format!("{name} already has a certificate authority; use another directory");
@@ -284,5 +285,15 @@ mod tests {
         }
         assert!(CertReloader::open(&certs, None).is_ok());
         assert!(CertReloader::open(&certs, Some(CertName::node("queue", 1))).is_err());
+    }
+
+    #[test]
+    fn a_key_that_cannot_be_read_is_not_replaced() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let key = directory.path().join(AUTHORITY_KEY_FILE);
+        std::os::unix::fs::symlink(&key, &key).expect("a link to itself");
+
+        assert!(Authority::init(directory.path(), 30).is_err());
+        assert!(key.is_symlink());
     }
 }

@@ -42,7 +42,7 @@ pub(crate) async fn run(options: &CommonOptions, command: CertCommand) -> Result
 /// Creates the authority and the operator's certificate of a local cluster, unless they exist.
 pub(crate) fn init_local(directory: &ClusterDir) -> Result<(), Error> {
     let authority = directory.authority();
-    if !authority::is_complete(&authority) {
+    if !authority::is_complete(&authority)? {
         Authority::init(&authority, AUTHORITY_DAYS)?;
     }
     let operator = CertName::Client(CertName::OPERATOR.to_owned());
