@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::connection::CredentialFiles;
 use crate::error::Error;
+use crate::files::is_present;
 use crate::names::without_port;
 use crate::output::Record;
 use crate::target::CommonOptions;
@@ -168,8 +169,9 @@ impl Contexts {
         context.servers = servers;
         context.endpoint = Some(endpoint.to_owned());
         context.credentials.certs = Some(certs.canonicalize().map_err(Error::on(certs))?);
-        // A person's own key pair stays.
-        if context.credentials.key.as_ref().is_none_or(|saved| !saved.exists()) {
+        // A person's own key pair stays, even if its file cannot be examined now.
+        let saved_key = context.credentials.key.as_ref();
+        if saved_key.is_none_or(|saved| matches!(is_present(saved), Ok(false))) {
             context.credentials.key = Some(key.canonicalize().map_err(Error::on(key))?);
         }
 

@@ -24,6 +24,7 @@ use crate::cert::authority::{
 };
 use crate::context::Contexts;
 use crate::error::Error;
+use crate::files::is_present;
 use crate::key::{create_operator_key, create_private, random_secret};
 
 const HOSTS_FILE: &str = "hosts.toml";
@@ -59,7 +60,9 @@ impl Folder {
     /// Creates the folder with its secrets. Fails if it has content, or the context's name is taken.
     pub(super) fn create(path: PathBuf, hosts: &Hosts) -> Result<Self, Error> {
         let folder = Self { path };
-        if fs::read_dir(&folder.path).is_ok_and(|mut entries| entries.next().is_some()) {
+        if is_present(&folder.path)?
+            && fs::read_dir(&folder.path).map_err(Error::on(&folder.path))?.next().is_some()
+        {
             let name = folder.path.display();
             return Err(Error::Other(format!(
                 "{name} is not empty; choose a new folder, or change that cluster with: tercet cluster \
@@ -88,11 +91,11 @@ impl Folder {
     /// Fails if the folder is not that of a cluster.
     pub(super) fn open(path: &Path) -> Result<(Self, Hosts), Error> {
         let file = path.join(HOSTS_FILE);
-        if !file.exists() {
+        if !is_present(&file)? {
             let advice = "name the folder that `tercet cluster init --out` has written";
             return Err(Error::Other(format!("{} does not exist; {advice}", file.display())));
         }
-        if !path.join("secrets").exists() {
+        if !is_present(&path.join("secrets"))? {
             let advice = "it is not in Git, so copy it from your store for secrets";
             return Err(Error::Other(format!(
                 "{} lacks the folder `secrets`; {advice}",

@@ -31,6 +31,7 @@ pub(crate) use self::install::{InstallOptions, flags_for_own_node, install};
 use crate::cluster_dir::NodeKind;
 use crate::connection::{self, CredentialFiles};
 use crate::error::Error;
+use crate::files::is_present;
 use crate::key;
 use crate::limits::MIN_HOSTS;
 use crate::output::Record;
@@ -267,12 +268,13 @@ fn read_certificate(file: &Path, tier: &Tier) -> Result<String, Error> {
 /// Creates the payment server's key pair in the folder's cluster, unless an interrupted command has done so.
 async fn create_app_key_pair(folder: &Folder, hosts: &Hosts) -> Result<(), Error> {
     let file = folder.secret(render::QUEUE_KEY_FILE);
-    if std::fs::metadata(&file).is_ok_and(|file| file.len() > 0) {
-        return Ok(());
+    if is_present(&file)? {
+        if std::fs::metadata(&file).map_err(Error::on(&file))?.len() > 0 {
+            return Ok(());
+        }
+        // An interrupted command has left the file empty.
+        std::fs::remove_file(&file).map_err(Error::on(&file))?;
     }
-
-    // An empty file is the remainder of an interrupted command. `key::create` reports any that stays.
-    let _ = std::fs::remove_file(&file);
 
     // The folder names the cluster, so its context may be protected.
     crate::safeguard::announce(hosts.name.clone());

@@ -15,6 +15,7 @@ use super::hosts::{Hosts, Node, Tier};
 use crate::cert::authority::{Authority, CERTIFICATE_DAYS, CertificateRequest, node_name};
 use crate::cluster_dir::NodeKind;
 use crate::error::Error;
+use crate::files::is_present;
 
 pub(super) const BACKUP_KEY_FILE: &str = "backup.key";
 pub(super) const METRICS_TOKEN_FILE: &str = "metrics.token";
@@ -195,7 +196,7 @@ impl Renderer<'_> {
             .filter_map(|name| files.get(*name).cloned())
             .collect();
         // Phones never trust the cluster's own authority.
-        let has_web_certificate = self.secrets.join(server.web_certificate_file).exists();
+        let has_web_certificate = is_present(&self.secrets.join(server.web_certificate_file))?;
         let certificate = if has_web_certificate || server.kind == NodeKind::App {
             self.secret(server.web_certificate_file)?
         } else {

@@ -146,3 +146,19 @@ fn an_installation_keeps_foreign_data_and_restarts_a_node_only_if_it_must() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_key_pair_of_the_payment_server_that_cannot_be_read_is_not_deleted() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let hosts = Hosts { name: "prod".to_owned(), queue: tier("a,b,c", "lb"), app: None };
+    std::fs::write(directory.path().join("hosts.toml"), to_toml(&hosts).expect("it is TOML"))
+        .expect("it is written");
+    std::fs::create_dir(directory.path().join("secrets")).expect("a folder");
+    let (folder, hosts) = Folder::open(directory.path()).expect("the folder of a cluster");
+
+    let file = folder.secret(render::QUEUE_KEY_FILE);
+    std::os::unix::fs::symlink(&file, &file).expect("a link to itself");
+
+    assert!(Box::pin(create_app_key_pair(&folder, &hosts)).await.is_err());
+    assert!(file.is_symlink());
+}
