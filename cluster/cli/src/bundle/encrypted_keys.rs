@@ -12,19 +12,20 @@ use super::format::{Files, Server};
 use super::programs::{run, run_with_input};
 use super::render::key_files;
 use crate::error::Error;
+use crate::files::is_present;
 
 fn encrypted_name(file: &str) -> String {
     format!("{file}.cred")
 }
 
 /// Whether an earlier installation has encrypted them.
-pub(super) fn are_in_use(server: &Server) -> bool {
-    Path::new(&server.path(&encrypted_name(server.data_key_file))).exists()
+pub(super) fn are_in_use(server: &Server) -> Result<bool, Error> {
+    is_present(Path::new(&server.path(&encrypted_name(server.data_key_file))))
 }
 
 /// Whether keys in clear are on the same file system as the data.
 pub(super) fn are_needed(server: &Server) -> bool {
-    device_of(server.folder) == device_of(server.data) && !are_in_use(server)
+    device_of(server.folder) == device_of(server.data) && matches!(are_in_use(server), Ok(false))
 }
 
 fn device_of(path: &str) -> Option<u64> {
@@ -54,13 +55,20 @@ pub(super) fn encrypt(
     Ok(())
 }
 
-/// Returns `None` if the host lacks such a key, or has another TPM by now.
-pub(super) fn decrypt(server: &Server, file: &str) -> Option<String> {
+/// Returns `None` if the host lacks such a key. Fails if it has one that cannot be decrypted,
+/// because the data may need that key, and an installation would overwrite it.
+pub(super) fn decrypt(server: &Server, file: &str) -> Result<Option<String>, Error> {
     let path = server.path(&encrypted_name(file));
-    if !Path::new(&path).exists() {
-        return None;
+    if !is_present(Path::new(&path))? {
+        return Ok(None);
     }
-    run("systemd-creds", &["decrypt", "--name", file, &path, "-"]).ok()
+    run("systemd-creds", &["decrypt", "--name", file, &path, "-"]).map(Some).map_err(|error| {
+        Error::Other(format!(
+            "{error}\nNothing was changed. If this host has another TPM by now, move the files \
+             {}/*.cred away, and repeat this command with --encrypt-keys",
+            server.folder
+        ))
+    })
 }
 
 /// Makes the service load the encrypted files if there are any, and no longer does so otherwise.
@@ -68,10 +76,10 @@ pub(super) fn update_unit(server: &Server) -> Result<(), Error> {
     let folder = PathBuf::from(format!("/etc/systemd/system/{}.service.d", server.unit));
     let drop_in = folder.join("keys.conf");
 
-    if are_in_use(server) {
+    if are_in_use(server)? {
         fs::create_dir_all(&folder).map_err(Error::on(&folder))?;
         fs::write(&drop_in, unit_settings(server)).map_err(Error::on(&drop_in))?;
-    } else if drop_in.exists() {
+    } else if is_present(&drop_in)? {
         fs::remove_file(&drop_in).map_err(Error::on(&drop_in))?;
     } else {
         return Ok(());

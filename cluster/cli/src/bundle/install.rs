@@ -22,6 +22,7 @@ use crate::cert::authority::create_directory;
 use crate::cluster_dir::{NodeKind, binary_name};
 use crate::connection;
 use crate::error::Error;
+use crate::files::is_present;
 use crate::limits::{INSTALL_NOTE_INTERVAL, INSTALL_TIMEOUT, LOG_TAIL_LINES, STATUS_POLL_INTERVAL};
 use crate::output::{Record, note, remember_host};
 use crate::target::CommonOptions;
@@ -260,7 +261,7 @@ impl NodeInstallation {
         }
 
         let mut files = node.files.clone();
-        if options.encrypt_keys || encrypted_keys::are_in_use(server) {
+        if options.encrypt_keys || encrypted_keys::are_in_use(server)? {
             encrypted_keys::encrypt(server, &mut settings, &mut files)?;
         }
 
@@ -362,7 +363,7 @@ impl NodeInstallation {
         write_files(folder, &self.files, Some(self.user_id))?;
         encrypted_keys::update_unit(self.server)?;
         self.write_settings(&self.settings)?;
-        if encrypted_keys::are_in_use(self.server) {
+        if encrypted_keys::are_in_use(self.server)? {
             encrypted_keys::remove_clear_keys(self.server)?;
         }
 
@@ -444,7 +445,7 @@ impl Installed {
             let text = match fs::read_to_string(&path) {
                 Ok(text) => Some(text),
                 Err(error) if error.kind() == ErrorKind::NotFound => {
-                    encrypted_keys::decrypt(server, name)
+                    encrypted_keys::decrypt(server, name)?
                 }
                 Err(error) => return Err(Error::on(&path)(error)),
             };
@@ -454,9 +455,7 @@ impl Installed {
         }
 
         let settings = files.remove(SETTINGS_FILE).and_then(|text| text.parse().ok());
-        // The root of a file system of its own is not empty.
-        let mut entries = fs::read_dir(server.data).into_iter().flatten().flatten();
-        let has_data = entries.any(|entry| entry.file_name() != "lost+found");
+        let has_data = contains_data(Path::new(server.data))?;
         Ok(Self { settings: settings.unwrap_or_default(), files, has_data })
     }
 
@@ -506,6 +505,21 @@ impl Installed {
             || lasting_settings(&self.settings) != lasting_settings(settings)
             || keys.any(|(name, text)| self.files.get(name) != Some(text))
     }
+}
+
+/// Whether a data folder exists and has content. Fails if it cannot be read.
+fn contains_data(folder: &Path) -> Result<bool, Error> {
+    if !is_present(folder)? {
+        return Ok(false);
+    }
+
+    for entry in fs::read_dir(folder).map_err(Error::on(folder))? {
+        // The root of a new file system has this entry.
+        if entry.map_err(Error::on(folder))?.file_name() != "lost+found" {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The settings that a node reads at every start.
@@ -566,13 +580,27 @@ fn is_active(unit: &str) -> bool {
     run("systemctl", &["is-active", unit]).is_ok()
 }
 
-/// The text files in a folder.
+/// The text files in a folder. Fails if one cannot be read, because the return to the former files
+/// would delete it.
 fn read_files(folder: &str) -> Result<Files, Error> {
-    let entries = fs::read_dir(folder).map_err(Error::on(Path::new(folder)))?.flatten();
-    let files = entries.filter_map(|it| {
-        Some((it.file_name().into_string().ok()?, fs::read_to_string(it.path()).ok()?))
-    });
-    Ok(files.collect())
+    let folder = Path::new(folder);
+    let mut files = Files::new();
+    for entry in fs::read_dir(folder).map_err(Error::on(folder))? {
+        let entry = entry.map_err(Error::on(folder))?;
+        let Ok(name) = entry.file_name().into_string() else { continue };
+
+        let text = match fs::read_to_string(entry.path()) {
+            Ok(text) => text,
+            Err(error) if is_no_text_file(&error) => continue,
+            Err(error) => return Err(Error::on(&entry.path())(error)),
+        };
+        files.insert(name, text);
+    }
+    Ok(files)
+}
+
+fn is_no_text_file(error: &std::io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory | ErrorKind::InvalidData)
 }
 
 /// Writes files that only `owner`, or else root, can read. All are complete before the first replaces its
@@ -602,4 +630,26 @@ fn write_temporary(
     fchown(file.as_file(), owner, None)?;
     file.as_file().sync_all()?;
     Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_cannot_be_read_is_not_taken_for_missing() {
+        for name in ["data", "cluster.key.cred"] {
+            let directory = tempfile::tempdir().expect("a temporary directory");
+            let folder: &'static str = directory.path().display().to_string().leak();
+            let data: &'static str = format!("{folder}/data").leak();
+            let server = Server { folder, data, ..QUEUE };
+            let wanted = Files::from([("cluster.key".to_owned(), "new".to_owned())]);
+            assert!(Installed::read(&server, &wanted).is_ok_and(|installed| !installed.has_data));
+
+            let path = directory.path().join(name);
+            std::os::unix::fs::symlink(&path, &path).expect("a link to itself");
+            assert!(Installed::read(&server, &wanted).is_err(), "{name}");
+            assert!(read_files(folder).is_err(), "{name}");
+        }
+    }
 }

@@ -5,11 +5,13 @@
 
 use std::fs;
 use std::net::Ipv4Addr;
+use std::path::Path;
 
 use super::format::{Files, HAPROXY_FILE, HAPROXY_FOLDER};
 use super::programs::run;
 use super::render::HAPROXY_TEMPLATE;
 use crate::error::Error;
+use crate::files::is_present;
 use crate::output::note;
 
 const SERVER: &str = "  server ";
@@ -117,13 +119,14 @@ fn missing_lines<'a>(text: &'a str, other: &'a str) -> impl Iterator<Item = &'a 
 /// Fails if `HAProxy` is missing, or serves something else.
 fn check_haproxy(host: &str) -> Result<(), Error> {
     let file = format!("{HAPROXY_FOLDER}/{HAPROXY_FILE}");
-    let Ok(text) = fs::read_to_string(&file) else {
+    if !is_present(Path::new(&file))? {
         let advice = "install it with: apt-get install haproxy";
         return Err(Error::Other(format!(
             "{host} is a load balancer, and lacks HAProxy; {advice}"
         )));
-    };
+    }
 
+    let text = fs::read_to_string(&file).map_err(Error::on(Path::new(&file)))?;
     let is_ours = text.lines().next() == HAPROXY_TEMPLATE.lines().next();
     let mut keywords = text.lines().filter_map(|line| line.split_whitespace().next());
     if !is_ours && keywords.any(|keyword| matches!(keyword, "listen" | "frontend")) {

@@ -56,7 +56,12 @@ pub(super) fn secrets_in(folder: &Path) -> Result<String, Error> {
 
 /// The revisions that this host has installed. They are empty before its first installation.
 pub(super) fn installed() -> Result<Revisions, Error> {
-    Ok(toml::from_str(&read_if_present(Path::new(HOST_FOLDER))?).unwrap_or_default())
+    toml::from_str(&read_if_present(Path::new(HOST_FOLDER))?).map_err(|_| {
+        Error::Other(format!(
+            "{HOST_FOLDER}/{FILE} is damaged, so it is not known whether this bundle is outdated; \
+             if it is current, add --accept-outdated"
+        ))
+    })
 }
 
 pub(super) fn set_installed(revisions: &Revisions) -> Result<(), Error> {
