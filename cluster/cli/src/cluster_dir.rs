@@ -14,6 +14,7 @@ pub use tercet_admin::NodeKind;
 
 use crate::connection::{self, CredentialFiles};
 use crate::error::Error;
+use crate::files::if_present;
 
 /// The name of the cluster key's file, which is in the folder of the operator's key pair.
 pub(crate) const CLUSTER_KEY_FILE: &str = "cluster.key";
@@ -213,7 +214,10 @@ impl ClusterDir {
     /// Makes this process use the key pair and the certificate of the cluster's operator for all
     /// calls.
     pub fn use_credentials(&self) -> Result<(), Error> {
-        let files = CredentialFiles::existing(&self.operator_key(), &self.operator_certs());
+        let files = CredentialFiles {
+            key: if_present(self.operator_key())?,
+            certs: if_present(self.operator_certs())?,
+        };
         connection::configure(&files)
     }
 
@@ -335,5 +339,15 @@ pub(crate) mod tests {
         assert_eq!((kind, node.pid, node.number()), (NodeKind::App, 9, "1"));
         let error = cluster.find("2").expect_err("no such node");
         assert_eq!(error.to_string(), r#"node "2" not found; the nodes are: 1, a1"#);
+    }
+
+    #[test]
+    fn a_key_pair_that_cannot_be_read_is_an_error() {
+        let path = tempfile::tempdir().expect("a temporary directory");
+        let directory = ClusterDir::create(path.path()).expect("the directory");
+        let key = directory.operator_key();
+        std::os::unix::fs::symlink(&key, &key).expect("a link to itself");
+
+        assert!(directory.use_credentials().is_err());
     }
 }

@@ -51,19 +51,10 @@ impl CredentialFiles {
             certs: self.certs.as_deref().map(absolute_path).transpose()?,
         })
     }
-
-    /// The given files, each only if it exists.
-    pub(crate) fn existing(key: &Path, certs: &Path) -> Self {
-        Self { key: if_exists(key), certs: if_exists(certs) }
-    }
 }
 
 fn absolute_path(path: &Path) -> Result<PathBuf, Error> {
     std::path::absolute(path).map_err(Error::on(path))
-}
-
-fn if_exists(path: &Path) -> Option<PathBuf> {
-    if path.exists() { Some(path.to_owned()) } else { None }
 }
 
 /// Why no connection to a node was made. The texts leave out the node, which the caller's message names.

@@ -1,7 +1,7 @@
 //! Tells a missing file from one that cannot be examined.
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::error::Error;
 
@@ -16,4 +16,9 @@ pub(crate) fn is_present(path: &Path) -> Result<bool, Error> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
         Err(error) => Err(Error::on(path)(error)),
     }
+}
+
+/// Returns `path` if it exists. Fails as [`is_present`] does.
+pub(crate) fn if_present(path: PathBuf) -> Result<Option<PathBuf>, Error> {
+    Ok(if is_present(&path)? { Some(path) } else { None })
 }

@@ -22,6 +22,7 @@ pub(crate) use self::restore_queue::CHECKPOINT_KEY;
 use self::restore_queue::RestoreQueue;
 use crate::connection;
 use crate::error::Error;
+use crate::files::if_present;
 use crate::interrupt::interruption;
 use crate::output::{Confirmation, Output, Progress, Record, note};
 use crate::target::CommonOptions;
@@ -93,8 +94,10 @@ pub(crate) async fn run(
     args: BackupArgs,
     shard_reader: &dyn ShardReader,
 ) -> Result<bool, Error> {
-    let local_key = options.cluster.local().ok().map(|directory| directory.cluster_key());
-    let local_key = local_key.filter(|file| file.exists());
+    let local_key = match options.cluster.local() {
+        Ok(directory) => if_present(directory.cluster_key())?,
+        Err(_) => None,
+    };
     let key_file = args.backup_key.clone().or_else(|| local_key.clone());
     let keys = BackupKeys::read(key_file.as_deref())?;
 

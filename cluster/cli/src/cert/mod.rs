@@ -16,6 +16,7 @@ use tercet_net::CertName;
 use self::authority::{Authority, node_name};
 use crate::cluster_dir::{ClusterDir, NodeEntry, NodeKind};
 use crate::error::Error;
+use crate::files::is_present;
 use crate::target::CommonOptions;
 use crate::units::{self, SECONDS_PER_DAY};
 
@@ -56,7 +57,7 @@ pub(crate) fn node_certificates(
     kind: NodeKind,
     entry: &NodeEntry,
 ) -> Result<Option<PathBuf>, Error> {
-    if !directory.authority().exists() {
+    if !is_present(&directory.authority())? {
         return Ok(None);
     }
 

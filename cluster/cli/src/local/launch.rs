@@ -15,6 +15,7 @@ use tokio::process::{Child, Command};
 use crate::cert;
 use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind, binary_name};
 use crate::error::Error;
+use crate::files::if_present;
 use crate::limits::{LOG_TAIL_BYTES, LOG_TAIL_LINES, SHARDS};
 
 /// Environment variable with the target of scheduled backups.
@@ -43,8 +44,8 @@ pub(super) fn launch(
     let data = directory.data(&entry.node);
     fs::create_dir_all(&data).map_err(Error::on(&data))?;
     let security = Security {
-        key: Some(directory.operator_key()).filter(|key| key.exists()),
-        cluster_key: Some(directory.cluster_key()).filter(|key| key.exists()),
+        key: if_present(directory.operator_key())?,
+        cluster_key: if_present(directory.cluster_key())?,
         certs: cert::node_certificates(directory, kind, entry)?,
     };
 
