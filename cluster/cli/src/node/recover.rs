@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use tercet_admin::placement::{DIRECTORY, REPLICAS};
 use tercet_admin::recovery::{ShardLoss, Survivor, find_losses};
-use tercet_proto::admin::v1::{GiveUpNodesRequest, RecoverShardRequest, StatusReply};
+use tercet_proto::admin::v1::{GiveUpNodesRequest, RecoverShardRequest, Role, StatusReply};
 use tercet_proto::rpc;
 
 use super::commands::{leave_all_shards, stop_local};
@@ -96,8 +96,9 @@ pub(crate) async fn recover(
     // No log of a shard without a majority grows any more, so the survivors are final now.
     let views = members.statuses().await;
     let statuses = survivors(&views, &lost)?;
+    let announced = losses;
     let losses = find_losses(&statuses, &lost);
-    check_survivors(kind, &losses, recover.abandon)?;
+    check_is_announced(&losses, &announced)?;
     for loss in &losses {
         recover_shard(&members, &statuses, loss, &lost).await?;
     }
@@ -185,7 +186,26 @@ fn survivors<'a>(
     if statuses.is_empty() {
         return Err(Error::Other("no node has survived; restore a backup".to_owned()));
     }
+    check_stopped_replicas(&statuses, lost)?;
     Ok(statuses)
+}
+
+/// Fails if a shard has no survivor only because a replica with data has stopped. A restart of its
+/// node may bring that data back.
+fn check_stopped_replicas(statuses: &[&StatusReply], lost: &BTreeSet<String>) -> Result<(), Error> {
+    for loss in find_losses(statuses, lost).iter().filter(|loss| loss.survivor.is_none()) {
+        for status in statuses {
+            let Some(replica) = super::plan::replica(status, loss.shard) else { continue };
+            if replica.role() == Role::Stopped && replica.last_index > 0 && !replica.damaged {
+                return Err(Error::Other(format!(
+                    "node {} has data of shard {}, but that replica has stopped; restart the \
+                     node, or stop it and add it to --lost",
+                    status.node, loss.shard
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Whether any replica lists `node` among the members of its shard.
@@ -268,6 +288,18 @@ fn check_survivors(kind: NodeKind, losses: &[ShardLoss], may_abandon: bool) -> R
     };
     let advice = advice_without_survivor(kind, shard);
     Err(Error::Other(format!("shard {shard} has no survivor; {advice}")))
+}
+
+/// Fails if a shard has no survivor now, unless the operator was told that its data is lost.
+fn check_is_announced(losses: &[ShardLoss], announced: &[ShardLoss]) -> Result<(), Error> {
+    match losses.iter().find(|loss| loss.survivor.is_none() && !announced.contains(loss)) {
+        Some(loss) => Err(Error::Other(format!(
+            "shard {} had a survivor when this command began, and has none now, so no shard was \
+             recovered; check the nodes, and repeat the command",
+            loss.shard
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Makes every responding node refuse the `lost` ones for ever.
@@ -387,5 +419,21 @@ mod tests {
         let error = survivors(&views, &BTreeSet::new()).expect_err("node 4 may have a longer log");
         assert!(error.to_string().contains("still counts on node 4"), "{error}");
         assert!(survivors(&views, &["4".to_owned()].into()).is_ok());
+    }
+
+    #[test]
+    fn a_stopped_replica_is_not_taken_for_a_node_without_data() {
+        for (last_index, damaged, has_data) in
+            [(9, false, true), (9, true, false), (0, false, false)]
+        {
+            let role = tercet_proto::admin::v1::Role::Stopped.into();
+            let replica =
+                ShardStatus { shard: 1, role, last_index, damaged, ..ShardStatus::default() };
+            let status = StatusReply { shards: vec![replica], ..StatusReply::default() };
+            let views = [NodeView { node: "1".to_owned(), reply: Ok(status) }];
+
+            let result = survivors(&views, &BTreeSet::new());
+            assert_eq!(result.is_err(), has_data, "{last_index} {damaged}: {result:?}");
+        }
     }
 }
