@@ -4,7 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use tercet_proto::outcome::{DEAD_LETTER_QUEUE_MISSING, NAME_UNKNOWN};
+use tercet_proto::outcome::{DEAD_LETTER_QUEUE_MISSING, NAME_UNKNOWN, Outcome, outcome_of};
 
 /// An error of a library or of another crate, which a command only prints.
 pub type Cause = Box<dyn std::error::Error + Send + Sync>;
@@ -121,6 +121,18 @@ impl Error {
     /// For `map_err`: a failed gRPC call about `what`.
     pub fn status(what: &str) -> impl Fn(tonic::Status) -> Self + Copy {
         move |status| Self::Call { what: what.to_owned(), reason: status.message().to_owned() }
+    }
+
+    /// For `map_err`: a failed gRPC call that changes `what`. The error says so if the change may
+    /// have been made.
+    pub(crate) fn change(what: &str) -> impl Fn(tonic::Status) -> Self + Copy {
+        move |status| {
+            let mut reason = status.message().to_owned();
+            if matches!(outcome_of(&status), Outcome::Unknown(_)) {
+                reason.push_str("; the outcome is unknown, so the change may have been made");
+            }
+            Self::Call { what: what.to_owned(), reason }
+        }
     }
 
     /// For `map_err`: a failed operation on a file.

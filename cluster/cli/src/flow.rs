@@ -108,7 +108,7 @@ pub(crate) async fn run(options: &CommonOptions, command: FlowCommand) -> Result
         creator: id_of(&channel, selection.creator).await?,
         change: change.into(),
     };
-    let sources = rpc::call(&channel, &request).await.map_err(Error::status("flow"))?.sources;
+    let sources = rpc::call(&channel, &request).await.map_err(Error::change("flow"))?.sources;
 
     let mut lines: Vec<String> =
         sources.iter().map(|source| describe_change(source, change, done)).collect();

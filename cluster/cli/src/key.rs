@@ -154,7 +154,7 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
                 name,
                 expires_ms: expires,
             };
-            rpc::call(&channel, &request).await.map_err(to_error)?;
+            rpc::call(&channel, &request).await.map_err(Error::change("key"))?;
             output.list(&records_of(&channel, &request.id).await.map_err(to_error)?);
         }
         KeyCommand::Rotate { id, overlap, leaked } => {
@@ -175,7 +175,7 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
                 grants,
                 flows: flows.choice(),
             };
-            rpc::call(&channel, &request).await.map_err(to_error)?;
+            rpc::call(&channel, &request).await.map_err(Error::change("key"))?;
             output.list(&records_of(&channel, &request.id).await.map_err(to_error)?);
         }
         KeyCommand::Revoke { id, flows, leaked, confirmation } => {
@@ -202,7 +202,7 @@ async fn rotate(
     let expires_ms = keys.iter().find(|key| key.id == id).map_or(0, |key| key.expires_ms);
 
     let request = RotateKeyRequest { id: id.to_owned(), overlap_ms: millis(overlap) };
-    let secret = rpc::call(channel, &request).await.map_err(Error::status("key"))?.secret;
+    let secret = rpc::call(channel, &request).await.map_err(Error::change("key"))?.secret;
     output.result(
         &format!("{id} {secret}"),
         &Record::default().with("id", id).with("secret", secret.as_str()),
@@ -250,7 +250,7 @@ pub(crate) async fn revoke(
 
     let id = request.id.as_str();
     if exists {
-        rpc::call(channel, &request).await.map_err(Error::status(id))?;
+        rpc::call(channel, &request).await.map_err(Error::change(id))?;
         output.result(&format!("{id} deleted"), &Record::default().with("id", id));
     } else {
         note(&format!("warning: {id} does not exist; it is mistyped, or was deleted before"));
@@ -274,7 +274,7 @@ fn check_is_not_own(id: &str) -> Result<(), Error> {
 
 /// Returns when the new key is in use, so that a secret which is rotated next is stored under it.
 async fn rotate_data(output: Output, channel: &Authorized) -> Result<(), Error> {
-    let reply = rpc::call(channel, &RotateDataKeyRequest {}).await.map_err(Error::status("key"))?;
+    let reply = rpc::call(channel, &RotateDataKeyRequest {}).await.map_err(Error::change("key"))?;
     tokio::time::sleep(Duration::from_millis(reply.active_in_ms) + STATUS_POLL_INTERVAL).await;
 
     let cluster_key = if reply.cluster_key_changed {
@@ -354,7 +354,7 @@ pub(crate) async fn create(
             // The call's error matters more than an empty file that stays.
             let _ = std::fs::remove_file(file);
         }
-        Error::status("key")(status)
+        Error::change("key")(status)
     })?;
 
     let line = format!("{} {}", key.id, key.secret);
@@ -451,5 +451,16 @@ mod tests {
         let key = Key { id: "AKIDx".to_owned(), grants: vec![send_and_receive], ..Key::default() };
         assert_eq!(key_record(&key).json()["grants"][0], "or*=send,receive");
         assert_eq!(KeyGrant::from_str("*=read").map(|grant| grant.read), Ok(true));
+    }
+
+    #[tokio::test]
+    async fn a_change_without_a_reply_may_have_been_made() {
+        let (_listener, node) = crate::admin::tests::silent();
+        let channel = connection::connected(&node.grpc).await.expect("the node accepts it");
+        tokio::time::pause();
+
+        let created = create(&channel, &CreateKeyRequest::default(), None).await;
+        let error = created.expect_err("the node is silent").to_string();
+        assert!(error.contains("may have been made"), "{error}");
     }
 }

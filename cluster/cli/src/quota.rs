@@ -132,7 +132,9 @@ pub(crate) async fn run(options: &CommonOptions, command: QuotaCommand) -> Resul
             let quota = limits.apply_to(old.unwrap_or(Quota { pattern, ..Quota::default() }));
 
             let record = limits_record(&quota);
-            rpc::call(&channel, &SetQuotaRequest { quota: Some(quota) }).await.map_err(to_error)?;
+            rpc::call(&channel, &SetQuotaRequest { quota: Some(quota) })
+                .await
+                .map_err(Error::change("quota"))?;
             output.details(&record);
         }
         QuotaCommand::List => {
@@ -141,7 +143,7 @@ pub(crate) async fn run(options: &CommonOptions, command: QuotaCommand) -> Resul
         }
         QuotaCommand::Delete { pattern } => {
             let request = DeleteQuotaRequest { pattern: pattern.clone() };
-            rpc::call(&channel, &request).await.map_err(to_error)?;
+            rpc::call(&channel, &request).await.map_err(Error::change("quota"))?;
             let text = format!("quota {pattern} deleted");
             output.result(&text, &Record::default().with("pattern", pattern));
         }

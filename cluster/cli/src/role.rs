@@ -135,7 +135,7 @@ impl From<TrustChanges> for Trust {
 
 /// Runs a command.
 pub(crate) async fn run(options: &CommonOptions, command: RoleCommand) -> Result<bool, Error> {
-    let to_error = Error::status("role");
+    let to_error = Error::change("role");
     let channel = options.cluster.queue_channel().await?;
     let output = options.output;
 
@@ -160,7 +160,7 @@ pub(crate) async fn run(options: &CommonOptions, command: RoleCommand) -> Result
             output.list(&records_of(&channel, &request.name).await?);
         }
         RoleCommand::List => {
-            let keys = key::list(&channel).await.map_err(to_error)?;
+            let keys = key::list(&channel).await.map_err(Error::status("role"))?;
             output.list(&keys.iter().filter_map(role_record).collect::<Vec<_>>());
         }
         RoleCommand::Grant { name, grants, flows } => {

@@ -44,7 +44,7 @@ pub(crate) async fn accept_time(
     }
 
     let reply = rpc::call(&connection::authorized(&node.grpc)?, &AcceptTimeRequest {}).await;
-    let AcceptTimeReply { former_ms, time_ms } = reply.map_err(Error::status("accept the time"))?;
+    let AcceptTimeReply { former_ms, time_ms } = reply.map_err(Error::change("accept the time"))?;
 
     let began = Instant::now();
     while ClusterView::fetch(&cluster).await.problems_of_time(kind).next().is_some() {

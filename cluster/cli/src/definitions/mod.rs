@@ -335,6 +335,15 @@ async fn make_changes(client: &Client, changes: &[Change]) -> Result<(), Error> 
         let reason = match Box::pin(make_change(client, change)).await {
             Ok(()) => continue,
             Err(tercet_client::Error::Refused { text, .. }) => text,
+            Err(error @ tercet_client::Error::Unknown { .. }) => {
+                return Err(Error::Other(format!(
+                    "the call to {} {} may have succeeded: {error}; {made} of {} changes were \
+                     made before it; apply the file again",
+                    change.verb(),
+                    change.subject(),
+                    changes.len()
+                )));
+            }
             Err(error) => error.to_string(),
         };
         return Err(Error::Other(format!(

@@ -68,7 +68,13 @@ async fn migrate(
     progress: &mut Progress,
 ) -> Result<bool, Error> {
     if let Err(error) = client.migrate_queue(queue, to).await {
-        note(&format!("queue {queue} was not moved: {error}"));
+        if matches!(error, tercet_client::Error::Unknown { .. }) {
+            note(&format!(
+                "queue {queue} may be moving: {error}; see: tercet queue migrate status {queue}"
+            ));
+        } else {
+            note(&format!("queue {queue} was not moved: {error}"));
+        }
         return Ok(false);
     }
 

@@ -448,7 +448,7 @@ pub(super) async fn undrain(options: &CommonOptions, node: &str) -> Result<bool,
 
 async fn set_drained(members: &Members<'_>, node: &str, drained: bool) -> Result<(), Error> {
     let channel = connection::authorized(members.address(node)?)?;
-    rpc::call(&channel, &DrainRequest { drained }).await.map_err(Error::status("drain"))?;
+    rpc::call(&channel, &DrainRequest { drained }).await.map_err(Error::change("drain"))?;
     Ok(())
 }
 

@@ -106,7 +106,9 @@ impl<'a> Members<'a> {
             };
 
             if Instant::now() > until {
-                return Err(Error::Other(format!("shard {shard}: {reason}")));
+                return Err(Error::Other(format!(
+                    "shard {shard}: {reason}; the change may have been made"
+                )));
             }
             sleep(STATUS_POLL_INTERVAL).await;
         }

@@ -82,7 +82,7 @@ pub(super) async fn cut(
     confirmation.confirm(&format!("End the flow from {source} into {queue}?"))?;
 
     request.dry_run = false;
-    rpc::call(&channel, &request).await.map_err(|status| to_error(&request.queue, &status))?;
+    rpc::call(&channel, &request).await.map_err(Error::change(&format!("queue {queue}")))?;
 
     let text = format!("nothing flows from {} into queue {}", request.source, request.queue);
     let record = Record::default()
