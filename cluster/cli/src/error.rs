@@ -135,6 +135,13 @@ impl Error {
         }
     }
 
+    /// For `map_err`: a step has failed after a change was made, which `done` describes. Without
+    /// this, the error would read as if the change itself had failed.
+    pub fn after(done: &str) -> impl FnOnce(Self) -> Self + use<> {
+        let done = done.to_owned();
+        move |error| Self::Other(format!("{done}, but a later step has failed: {error}"))
+    }
+
     /// For `map_err`: a failed operation on a file.
     pub fn on(path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
         let what = path.display().to_string();

@@ -155,7 +155,8 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
                 expires_ms: expires,
             };
             rpc::call(&channel, &request).await.map_err(Error::change("key"))?;
-            output.list(&records_of(&channel, &request.id).await.map_err(to_error)?);
+            let records = records_of(&channel, &request.id).await.map_err(to_error);
+            output.list(&records.map_err(Error::after("the key pair was changed"))?);
         }
         KeyCommand::Rotate { id, overlap, leaked } => {
             let id = find_id_to_end(&channel, id, leaked).await?;
@@ -176,7 +177,8 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
                 flows: flows.choice(),
             };
             rpc::call(&channel, &request).await.map_err(Error::change("key"))?;
-            output.list(&records_of(&channel, &request.id).await.map_err(to_error)?);
+            let records = records_of(&channel, &request.id).await.map_err(to_error);
+            output.list(&records.map_err(Error::after("the key pair was changed"))?);
         }
         KeyCommand::Revoke { id, flows, leaked, confirmation } => {
             let id = find_id_to_end(&channel, id, leaked).await?;
@@ -361,9 +363,16 @@ pub(crate) async fn create(
     let record = Record::default().with("id", key.id.as_str());
     let Some(file) = out else { return Ok((line, record.with("secret", key.secret))) };
 
-    std::fs::write(file, line + "\n").map_err(Error::on(file))?;
+    let done = format!("key pair {} was created", key.id);
+    write_durably(file, &(line + "\n")).map_err(Error::on(file)).map_err(Error::after(&done))?;
     let name = file.display().to_string();
     Ok((format!("key pair {} written to {name}", key.id), record.with("file", name)))
+}
+
+fn write_durably(file: &Path, text: &str) -> std::io::Result<()> {
+    let mut output = File::create(file)?;
+    output.write_all(text.as_bytes())?;
+    output.sync_all()
 }
 
 /// All key pairs and roles, from all pages.

@@ -196,9 +196,10 @@ fn seconds_of(max_session: Duration) -> u32 {
     max_session.as_secs().max(1).try_into().unwrap_or(u32::MAX)
 }
 
-/// The row of one role, as `role list` shows it.
+/// The row of a role that was just changed, as `role list` shows it.
 async fn records_of(channel: &Authorized, name: &str) -> Result<Vec<Record>, Error> {
-    let keys = key::list(channel).await.map_err(Error::status("role"))?;
+    let keys = key::list(channel).await.map_err(Error::status("role"));
+    let keys = keys.map_err(Error::after("the role was changed"))?;
     Ok(keys.iter().filter(|key| key.id == id_of(name)).filter_map(role_record).collect())
 }
 

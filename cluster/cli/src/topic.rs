@@ -164,7 +164,9 @@ pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Resul
 
             let updated = client.set_topic_attributes(&topic, attributes.into()).await;
             updated.map_err(Error::topic(&topic))?;
-            output.details(&describe(&client, &topic).await?);
+
+            let record = describe(&client, &topic).await;
+            output.details(&record.map_err(Error::after("the topic was changed"))?);
         }
         TopicCommand::Delete { topic, confirmation } => {
             confirmation.confirm(&format!("Delete topic {topic}?"))?;

@@ -159,6 +159,7 @@ async fn run_and_print(
     command: AccountCommand,
 ) -> Result<(), LedgerError> {
     let ledger = LedgerCalls::new(&options.cluster.nodes().await?)?;
+    let is_change = !matches!(command, AccountCommand::Describe { .. });
     let number = match command {
         AccountCommand::Describe { account } => account.number(&ledger).await?,
         AccountCommand::Statement { account, postings } => {
@@ -189,7 +190,15 @@ async fn run_and_print(
     let reply = ledger.call("account", &request, |mut client, request| async move {
         client.get_account(request).await
     });
-    options.output.details(&account_record(number, &reply.await?));
+    let account = match reply.await {
+        Ok(account) => account,
+        // A refusal of this read must not be shown as a refusal of the change.
+        Err(error) if is_change => {
+            return Err(Error::after("the account was changed")(error.into()).into());
+        }
+        Err(error) => return Err(error),
+    };
+    options.output.details(&account_record(number, &account));
     Ok(())
 }
 

@@ -229,7 +229,15 @@ pub(crate) async fn run_shard(
             let cluster = options.cluster.nodes().await?;
             let mut records = Vec::new();
             for _ in 0..count {
-                let NewUnit { number, nodes } = add_unit(&cluster, NodeKind::Queue, &on).await?;
+                let NewUnit { number, nodes } = match add_unit(&cluster, NodeKind::Queue, &on).await
+                {
+                    Ok(unit) => unit,
+                    Err(error) if records.is_empty() => return Err(error),
+                    Err(error) => {
+                        let done = format!("{} of {count} shards were added", records.len());
+                        return Err(Error::after(&done)(error));
+                    }
+                };
                 records.push(Record::default().with("shard", number + 1).with("voters", nodes));
             }
             options.output.list(&records);

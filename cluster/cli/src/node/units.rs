@@ -43,11 +43,12 @@ pub async fn add_unit(
 
     let first = placement.shards.keys().next_back().map_or(1, |last| last + 1);
     members.change(first, ShardChange::Create { nodes: &nodes }).await?;
+    // A repetition of the command would add another unit.
+    let done = format!("shard {first} was added");
     for shard in first..first + placement.shards_per_unit() {
-        members.shard_members(shard).await?;
+        members.shard_members(shard).await.map_err(Error::after(&done))?;
     }
-
-    spread_directory_over_sets(&members).await?;
+    spread_directory_over_sets(&members).await.map_err(Error::after(&done))?;
     warn_of_zones(&members).await;
     Ok(NewUnit { number: placement.unit_of(first), nodes })
 }

@@ -73,7 +73,8 @@ impl Bodies {
         let mut batch: Vec<Bytes> = Vec::new();
         loop {
             let mut line = Vec::new();
-            let is_end = input.read_until(b'\n', &mut line).map_err(Error::on(name))? == 0;
+            let read = input.read_until(b'\n', &mut line).map_err(Error::on(name));
+            let is_end = read.map_err(|error| with_sent_count(ids.len(), error))? == 0;
             if line.last() == Some(&b'\n') {
                 line.pop();
             }

@@ -93,15 +93,18 @@ pub(super) async fn change(
         changes.extend(present.into_iter().map(|it| Override { value: String::new(), ..it }));
     }
 
-    if !changes.is_empty() {
+    let overrides = if changes.is_empty() {
+        read_overrides(client, &queue).await?
+    } else {
         let losses =
             losses::of_queue_change(client, &queue, QueueAttributes::default(), changes.clone())
                 .await?;
         losses::confirm(options.confirmation, &losses)?;
         client.change_overrides(&queue, changes).await.map_err(Error::queue(&queue))?;
-    }
+        read_overrides(client, &queue).await.map_err(Error::after("the overrides were changed"))?
+    };
 
-    let records: Vec<Record> = read_overrides(client, &queue).await?.iter().map(record).collect();
+    let records: Vec<Record> = overrides.iter().map(record).collect();
     if records.is_empty() && output != Output::Json {
         out(&format!("queue {queue} has no overrides"));
     } else {

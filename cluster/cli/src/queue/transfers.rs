@@ -20,6 +20,7 @@ const REDRIVE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long `redrive start` waits to see whether the queue has any dead letter.
 const FIRST_MATCH_WAIT: Duration = Duration::from_secs(2);
 const FIRST_MATCH_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const REDRIVE_STARTED: &str = "the redrive was started";
 
 /// Commands of `tercet queue redrive`.
 #[derive(Debug, Subcommand)]
@@ -75,7 +76,7 @@ pub(super) async fn redrive(
     output: Output,
     command: RedriveCommand,
 ) -> Result<(), Error> {
-    let queue = match command {
+    let (queue, done) = match command {
         RedriveCommand::Start { queue, to, from, attributes, tenant, max, rate, dry_run } => {
             let wants_all_dead_letters =
                 to.is_none() && from.is_none() && attributes.is_empty() && tenant.is_none();
@@ -100,20 +101,32 @@ pub(super) async fn redrive(
                 client.start_redrive(request).await.map_err(Error::queue(&queue))?;
             }
             if wants_all_dead_letters {
-                warn_if_nothing_matches(client, &queue).await?;
+                warn_if_nothing_matches(client, &queue)
+                    .await
+                    .map_err(Error::after(REDRIVE_STARTED))?;
             }
-            queue
+            (queue, Some(REDRIVE_STARTED))
         }
-        RedriveCommand::Status { queue } => queue,
+        RedriveCommand::Status { queue } => (queue, None),
         RedriveCommand::Cancel { queue } => {
             client.stop_redrive(&queue).await.map_err(Error::queue(&queue))?;
-            queue
+            (queue, Some("the redrive was cancelled"))
         }
     };
 
-    let progress = client.get_redrive(&queue).await.map_err(Error::queue(&queue))?;
+    let progress =
+        client.get_redrive(&queue).await.map_err(|it| progress_error(&queue, done, it))?;
     output.details(&redrive_record(&progress));
     Ok(())
+}
+
+/// The error of a call that reads the progress. `done` is what the command has changed before.
+fn progress_error(queue: &str, done: Option<&str>, error: tercet_client::Error) -> Error {
+    let error = Error::queue(queue)(error);
+    match done {
+        Some(done) => Error::after(done)(error),
+        None => error,
+    }
 }
 
 /// Starts a redrive, and shows its progress until it has ended. Returns its last state.
@@ -129,7 +142,8 @@ pub(crate) async fn run_to_end(
 
     let mut line = Progress::default();
     loop {
-        let mut newest = client.get_redrive(&queue).await.map_err(Error::queue(&queue))?;
+        let newest = client.get_redrive(&queue).await;
+        let mut newest = newest.map_err(|it| progress_error(&queue, Some(REDRIVE_STARTED), it))?;
         let earlier = std::mem::take(&mut newest.earlier);
         let Some(job) = [newest].into_iter().chain(earlier).find(|job| job.id == id) else {
             return Err(Error::Other(format!(
@@ -247,20 +261,21 @@ pub(super) async fn migrate_queue(
     output: Output,
     command: MigrateCommand,
 ) -> Result<bool, Error> {
-    let (queue, wait) = match command {
+    let (queue, wait, done) = match command {
         MigrateCommand::Start { queue, to, wait } => {
             client.migrate_queue(&queue, to).await.map_err(Error::queue(&queue))?;
-            (queue, wait)
+            (queue, wait, Some("the migration was requested"))
         }
-        MigrateCommand::Status { queue } => (queue, false),
+        MigrateCommand::Status { queue } => (queue, false, None),
         MigrateCommand::Cancel { queue } => {
             client.cancel_migration(&queue).await.map_err(Error::queue(&queue))?;
-            (queue, false)
+            (queue, false, Some("the migration was cancelled"))
         }
     };
 
     loop {
-        let progress = client.get_migration(&queue).await.map_err(Error::queue(&queue))?;
+        let progress =
+            client.get_migration(&queue).await.map_err(|it| progress_error(&queue, done, it))?;
         let is_running = matches!(
             progress.phase(),
             MigrationPhase::Requested
