@@ -57,11 +57,12 @@ pub(crate) async fn run(options: &CommonOptions, command: DegradeCommand) -> Res
     let nodes = select_nodes(&options.cluster.nodes().await?, only_node)?;
     let replies = join_all(nodes.iter().map(|entry| degrade(&entry.grpc, request.clone()))).await;
 
+    let is_accepted = replies.iter().any(Result::is_ok);
     let mut records = Vec::new();
     let mut failed = Vec::new();
     for (entry, reply) in nodes.iter().zip(replies) {
-        // All nodes refuse an invalid setting, so it is reported only once.
-        if let Err(Error::InvalidArgument(text)) = reply {
+        // An invalid setting is reported only once, unless a node of another release has taken it.
+        if !is_accepted && let Err(Error::InvalidArgument(text)) = reply {
             return Err(Error::InvalidArgument(text));
         }
 

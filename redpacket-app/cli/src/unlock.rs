@@ -32,7 +32,15 @@ pub(crate) async fn run(options: &CommonOptions, args: UnlockArgs) -> Result<boo
         async move { client.unlock(UnlockRequest { job, book: args.book }).await }
     };
     let reply = audit::follow(call, |reply| reply.audit.as_ref()).await;
-    let reply = reply.map_err(Error::status("unlock"))?;
+    let reply = reply.map_err(|status| {
+        // An unlock has many steps, and the node's error describes only the last one.
+        let booked = if args.book { "booked differences and " } else { "" };
+        Error::Other(format!(
+            "unlock: {}; earlier steps may have {booked}made sets writable; it is safe to repeat \
+             the command",
+            status.message()
+        ))
+    })?;
 
     let is_writable = reply.read_only_sets.is_empty();
     let differences = reply.differences.iter().map(|it| format!("set {}: {}", it.set, it.text));

@@ -119,7 +119,10 @@ impl LedgerCalls {
 
 fn to_ledger_error(name: &str, error: CallError, has_credential: bool) -> LedgerError {
     match error {
-        CallError::Refused { number: CREDENTIAL_REQUIRED, .. } => {
+        // With a credential, an earlier attempt may have reached a node that knows it.
+        CallError::Refused { number: CREDENTIAL_REQUIRED, may_have_happened, .. }
+            if !(has_credential && may_have_happened) =>
+        {
             LedgerError::Failed(credential_error(has_credential))
         }
         CallError::Refused { text, may_have_happened: true, .. } => {
@@ -271,5 +274,16 @@ mod tests {
             let calls = LedgerCalls::for_addresses(addresses, credential, is_encrypted);
             assert_eq!(calls.is_ok(), is_allowed, "{address} {has_credential} {is_encrypted}");
         }
+    }
+
+    #[test]
+    fn a_refused_credential_does_not_hide_an_attempt_without_a_reply() {
+        let error = CallError::Refused {
+            number: CREDENTIAL_REQUIRED,
+            text: String::new(),
+            may_have_happened: true,
+        };
+        let error = Error::from(to_ledger_error("suspense retry", error, true)).to_string();
+        assert!(error.contains("may have succeeded"), "{error}");
     }
 }
