@@ -527,6 +527,19 @@ async fn under_load_a_set_is_added_one_is_moved_and_a_zone_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_set_that_is_down_is_not_taken_for_one_without_credits_in_suspense() {
+    let cluster = start("2", "1");
+    let list = ["ledger", "suspense", "list"];
+    run(&cluster, &list);
+
+    for node in &members(&cluster, 0) {
+        run(&cluster, &["dev", "kill", node, "--signal", "9"]);
+    }
+    let output = block_in_place(|| cluster.run(&list));
+    assert_eq!(output.status.code(), Some(3), "{}", output_text(&output));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_set_that_is_down_stops_only_its_own_users_and_packets() {
     let cluster = start("2", "1");
     let down = members(&cluster, 0);

@@ -12,13 +12,13 @@ use clap::Subcommand;
 use redpacket_proto::ledger::v1::{
     ListSuspenseItemsRequest, RetrySuspenseItemRequest, SuspenseItem,
 };
+use tercet_admin::health::known_shards;
 use tercet_admin::hex::to_hex;
 use tercet_cli::admin;
 use tercet_cli::cluster_dir::{ClusterFile, NodeKind};
 use tercet_cli::error::Error;
 use tercet_cli::output::Record;
 use tercet_cli::target::CommonOptions;
-use tercet_proto::admin::v1::ShardKind;
 
 pub(crate) use self::client::{
     InvalidAccountNumber, LedgerCalls, LedgerError, account_number, id_bytes,
@@ -131,13 +131,13 @@ async fn list_suspense(cluster: &ClusterFile) -> Result<Vec<Record>, Error> {
     Ok(records)
 }
 
-/// The shards of the ledger. Fails if no app node responds.
+/// The shards of the ledger, including those whose nodes are all down.
+/// Fails if no app node responds.
 async fn ledger_shards(cluster: &ClusterFile) -> Result<BTreeSet<u32>, Error> {
     let views = admin::wait_for_statuses(cluster.of(NodeKind::App)).await;
-    let replicas =
-        views.iter().filter_map(|view| view.reply.as_ref().ok()).flat_map(|status| &status.shards);
-    let ledgers = replicas.filter(|replica| replica.kind() == ShardKind::Ledger);
-    let shards: BTreeSet<u32> = ledgers.map(|replica| replica.shard).collect();
+    let mut shards = known_shards(views.iter().filter_map(|view| view.reply.as_ref().ok()));
+    // The ledger of set N is shard 2N + 1.
+    shards.retain(|shard| !shard.is_multiple_of(2));
 
     if shards.is_empty() {
         return Err(Error::Other("no app node with accounts responds".to_owned()));
