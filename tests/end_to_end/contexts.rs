@@ -99,3 +99,14 @@ fn a_new_cluster_does_not_take_over_the_context_of_one_whose_folder_has_moved() 
     assert!(text.contains("belongs to another cluster"), "{text}");
     assert!(run_in(home.path(), "cluster bundle safe", &[]).0);
 }
+
+#[test]
+fn a_refused_start_leaves_a_running_local_cluster_usable() {
+    let cluster = LocalCluster::empty();
+    cluster.run_ok(&["dev", "up", "--nodes", "1"]);
+
+    let text = output_text(&cluster.run(&["dev", "up", "--tls", "--keys"]));
+    assert!(text.contains("already running"), "{text}");
+    assert!(!cluster.path().join("cluster.key").exists());
+    cluster.run_ok(&["queue", "list"]);
+}

@@ -113,6 +113,8 @@ pub(crate) async fn run(options: &CommonOptions, command: DevCommand) -> Result<
         DevCommand::Reset(server) => server.control("reset", output).await?,
         DevCommand::Up { layout, tls, keys } => {
             let directory = ClusterDir::create(&path)?;
+            // Every later command uses the files that are created here, but running nodes do not.
+            local::check_is_stopped(&directory, &directory.read()?.unwrap_or_default())?;
             if tls {
                 cert::init_local(&directory)?;
             }

@@ -123,13 +123,7 @@ pub async fn up(
     let _lock = directory.lock()?;
     directory.use_credentials()?;
     let mut cluster = directory.read()?.unwrap_or_default();
-    if let Some((_, node)) = running_processes(directory, &cluster, None).next() {
-        return Err(Error::ClusterRunning {
-            dir: directory.path().to_owned(),
-            node: node.node.clone(),
-            pid: node.pid,
-        });
-    }
+    check_is_stopped(directory, &cluster)?;
 
     // The balancer outlives killed nodes for a few seconds.
     balancer::stop(directory).await;
@@ -154,6 +148,18 @@ pub async fn up(
         return Err(error);
     }
     Ok(cluster)
+}
+
+/// Fails with `ClusterRunning` if a node of the cluster runs.
+pub(crate) fn check_is_stopped(directory: &ClusterDir, cluster: &ClusterFile) -> Result<(), Error> {
+    match running_processes(directory, cluster, None).next() {
+        Some((_, node)) => Err(Error::ClusterRunning {
+            dir: directory.path().to_owned(),
+            node: node.node.clone(),
+            pid: node.pid,
+        }),
+        None => Ok(()),
+    }
 }
 
 fn flags_of(cluster: &ClusterFile) -> ServerFlags {
