@@ -110,3 +110,15 @@ fn a_refused_start_leaves_a_running_local_cluster_usable() {
     assert!(!cluster.path().join("cluster.key").exists());
     cluster.run_ok(&["queue", "list"]);
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_result_that_cannot_be_written_is_a_failure() {
+    let home = temp_dir();
+    let full_disk = std::fs::File::options().write(true).open("/dev/full").expect("open it");
+
+    let mut command = Command::new(binary("tercet"));
+    command.args(["context", "list", "-o", "json"]).env_clear().env("HOME", home.path());
+    let output = command.stdout(full_disk).output().expect("run tercet");
+    assert_eq!(output.status.code(), Some(3), "{}", output_text(&output));
+}

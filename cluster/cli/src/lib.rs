@@ -121,7 +121,8 @@ pub fn run_command(
         .enable_all()
         .build()
         .map_err(|source| Error::Io { what: "runtime".to_owned(), source })
-        .and_then(|runtime| runtime.block_on(command));
+        .and_then(|runtime| runtime.block_on(command))
+        .and_then(|is_positive| output::check_written().map(|()| is_positive));
 
     match result {
         Ok(true) => ExitCode::SUCCESS,

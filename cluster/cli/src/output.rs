@@ -6,7 +6,7 @@
 //! rounds numbers above 2^53.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead as _, IsTerminal as _, Write as _, stderr, stdin};
+use std::io::{BufRead as _, ErrorKind, IsTerminal as _, Write as _, stderr, stdin};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anstyle::{AnsiColor, Style};
@@ -317,10 +317,26 @@ pub(crate) fn printable(text: &str) -> String {
     escaped
 }
 
+/// The first failure of [`out`].
+static OUTPUT_FAILURE: Mutex<Option<std::io::Error>> = Mutex::new(None);
+
+/// Fails if a result could not be written, as to a file on a full disk.
+pub(crate) fn check_written() -> Result<(), Error> {
+    let failure = OUTPUT_FAILURE.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let Some(source) = failure else { return Ok(()) };
+
+    let what = "the command has run, but its result cannot be written".to_owned();
+    Err(Error::Io { what, source })
+}
+
 /// Prints a line of the result. Colours are removed unless stdout is a terminal.
 pub fn out(text: &str) {
+    let Err(error) = writeln!(anstream::stdout().lock(), "{text}") else { return };
+
     // A closed pipe ends the printing, not the command.
-    let _ = writeln!(anstream::stdout().lock(), "{text}");
+    if error.kind() != ErrorKind::BrokenPipe {
+        OUTPUT_FAILURE.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
+    }
 }
 
 /// Prints a page. On a terminal it replaces the previous one.
