@@ -413,7 +413,11 @@ pub(crate) fn create_private(file: &Path, text: &str) -> Result<bool, Error> {
         created => created.map_err(Error::on(file))?,
     };
 
-    output.write_all(text.as_bytes()).and_then(|()| output.sync_all()).map_err(Error::on(file))?;
+    if let Err(error) = output.write_all(text.as_bytes()).and_then(|()| output.sync_all()) {
+        // The next attempt would keep an empty or partial file as the secret.
+        let _ = std::fs::remove_file(file);
+        return Err(Error::on(file)(error));
+    }
     Ok(true)
 }
 
