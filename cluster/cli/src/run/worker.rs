@@ -179,8 +179,17 @@ impl Worker {
         };
 
         for receipts in event::succeeded(messages, &failures).chunks(MAX_MESSAGES_PER_CALL) {
-            if let Err(error) = self.mapping.client.ack(queue, receipts).await {
-                note(&format!("warning: {} messages may come again: {error}", receipts.len()));
+            match self.mapping.client.ack(queue, receipts).await {
+                Ok(results) => {
+                    let refused: Vec<_> = results.iter().filter(|it| it.refusal != 0).collect();
+                    if let Some(first) = refused.first() {
+                        let count = refused.len();
+                        note(&format!("warning: {count} messages may come again: {}", first.text));
+                    }
+                }
+                Err(error) => {
+                    note(&format!("warning: {} messages may come again: {error}", receipts.len()));
+                }
             }
         }
     }
