@@ -520,7 +520,7 @@ pub(crate) async fn all_subscriptions(
         match client.get_subscription(topic, &subscription.name).await {
             Ok(reply) => found.push((subscription.name, reply)),
             // It was deleted after it was listed.
-            Err(tercet_client::Error::Refused { .. }) => {}
+            Err(error) if error.is_call_refused() => {}
             Err(error) => return Err(error),
         }
     }
