@@ -65,8 +65,9 @@ impl StatusError {
     }
 }
 
-/// Fetches the status of every node, within [`STATUS_TIMEOUT`]. A stalled node looks like one that is down, so this
-/// is for showing and for polling. A decision needs [`wait_for_statuses`].
+/// Fetches the status of every node, within [`STATUS_TIMEOUT`]. A stalled node looks like one that
+/// is down, so use this only to show or poll the state. To decide something, use
+/// [`wait_for_statuses`].
 pub async fn fetch_statuses(nodes: &[NodeEntry]) -> Vec<NodeView> {
     views_of(nodes, join_all(nodes.iter().map(fetch_status)).await)
 }
@@ -128,7 +129,8 @@ pub(crate) async fn fetch_status(entry: &NodeEntry) -> Result<StatusReply, Statu
     Ok(status)
 }
 
-/// The status of whichever node is at `address`. Errors: `Connect`, `Call`.
+/// The status of whichever node is at `address`. Fails with `Connect` if no connection can be made,
+/// and with `Call` if the node returns an error. It sets no short timeout of its own.
 pub(crate) async fn status(address: &str) -> Result<StatusReply, StatusError> {
     let channel = connection::connect(address).await?;
     let reply = AdminClient::new(channel).status(StatusRequest {}).await?;

@@ -178,8 +178,8 @@ impl ClusterDir {
         path.join(FILE).exists()
     }
 
-    /// Opens the directory of a cluster, and uses its credentials for all calls. Fails if it has no
-    /// cluster.
+    /// Opens the directory of a cluster, and uses its credentials for all calls. Fails with
+    /// `NoCluster` if it has no cluster, and with another error if one of its files cannot be read.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, Error> {
         let path = path.as_ref();
         let absolute = match path.canonicalize() {
@@ -199,7 +199,7 @@ impl ClusterDir {
         Ok(directory)
     }
 
-    /// Opens a directory, and creates it if necessary.
+    /// Opens a directory, and creates it if necessary. Fails if it cannot be created.
     pub fn create(path: impl AsRef<Path>) -> Result<Self, Error> {
         let path = path.as_ref();
         fs::create_dir_all(path).map_err(Error::on(path))?;
@@ -212,7 +212,7 @@ impl ClusterDir {
     }
 
     /// Makes this process use the key pair and the certificate of the cluster's operator for all
-    /// calls.
+    /// calls. Fails if one of them exists but cannot be read.
     pub fn use_credentials(&self) -> Result<(), Error> {
         let files = CredentialFiles {
             key: if_present(self.operator_key())?,
@@ -261,7 +261,8 @@ impl ClusterDir {
         self.read()?.ok_or_else(|| Error::NoCluster { dir: self.path.clone() })
     }
 
-    /// The nodes of the cluster, if there is one.
+    /// The nodes of the cluster, or `None` if the directory has no cluster.json. Fails if that file
+    /// cannot be read or parsed.
     pub fn read(&self) -> Result<Option<ClusterFile>, Error> {
         let path = self.path.join(FILE);
         match fs::read(&path) {
@@ -273,7 +274,8 @@ impl ClusterDir {
         }
     }
 
-    /// Prevents changes by other commands until the result is dropped.
+    /// Waits for the lock of the directory. Other commands cannot change the cluster until the
+    /// result is dropped. Fails if the lock file cannot be created or locked.
     pub fn lock(&self) -> Result<File, Error> {
         let path = self.path.join(LOCK);
         let lock = File::create(&path).map_err(Error::on(&path))?;
@@ -281,7 +283,8 @@ impl ClusterDir {
         Ok(lock)
     }
 
-    /// Replaces the list of nodes. The caller holds the lock.
+    /// Replaces the list of nodes. The caller must hold the lock. Fails if the file cannot be
+    /// written.
     pub fn write(&self, cluster: &ClusterFile) -> Result<(), Error> {
         let path = self.path.join(FILE);
         let mut bytes =

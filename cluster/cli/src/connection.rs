@@ -264,7 +264,8 @@ pub fn client_config(nodes: impl IntoIterator<Item = impl Into<String>>) -> Clie
     }
 }
 
-/// A connection to a node's HTTP address.
+/// Connects to a node's HTTP address. Fails if the node cannot be reached, or the TLS handshake
+/// fails.
 pub async fn http(address: &str) -> io::Result<Box<dyn Stream>> {
     connector().stream(address, Protocol::Http).await
 }

@@ -83,7 +83,8 @@ pub(crate) struct SavedContext {
 }
 
 impl SavedContext {
-    /// Whether a URL with this host is certainly of this cluster. Any test server may be on this machine.
+    /// Whether a URL with this host certainly belongs to this cluster. A loopback host never does,
+    /// because it may be a test server.
     pub(crate) fn is_at(&self, host: &str) -> bool {
         let is_local = host == "localhost" || host == "[::1]" || host.starts_with("127.");
         let mut hosts = self.servers.iter().chain(&self.endpoint).map(|it| without_port(it));

@@ -5,7 +5,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::error::Error;
 
 /// Listens for SIGINT (Ctrl-C). From now on that signal does not end the process, so the caller
-/// must always handle it.
+/// must always handle it. Fails if the handler cannot be installed.
 pub fn interrupts() -> Result<Signal, Error> {
     listen(SignalKind::interrupt())
 }

@@ -264,7 +264,8 @@ pub(crate) async fn revoke(
     Ok(exists)
 }
 
-/// A command that has revoked its own secret could not pause any flow afterwards.
+/// Fails if `id` is this command's own key pair. After revoking its own secret, the command could
+/// not pause any flow.
 fn check_is_not_own(id: &str) -> Result<(), Error> {
     if connection::credentials().is_some_and(|own| own.id() == id) {
         return Err(Error::Other(format!(
@@ -274,7 +275,8 @@ fn check_is_not_own(id: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns when the new key is in use, so that a secret which is rotated next is stored under it.
+/// Creates a new data key, and waits until it is in use. A secret that is rotated next is then
+/// stored under the new key.
 async fn rotate_data(output: Output, channel: &Authorized) -> Result<(), Error> {
     let reply = rpc::call(channel, &RotateDataKeyRequest {}).await.map_err(Error::change("key"))?;
     tokio::time::sleep(Duration::from_millis(reply.active_in_ms) + STATUS_POLL_INTERVAL).await;

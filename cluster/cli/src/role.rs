@@ -191,7 +191,8 @@ pub(crate) async fn run(options: &CommonOptions, command: RoleCommand) -> Result
     Ok(true)
 }
 
-/// The server takes 0 for its default.
+/// Converts to whole seconds. The result is at least 1, because the server takes 0 to mean its
+/// default.
 fn seconds_of(max_session: Duration) -> u32 {
     max_session.as_secs().max(1).try_into().unwrap_or(u32::MAX)
 }

@@ -78,7 +78,8 @@ fn is_change() -> bool {
     EFFECT.get() == Some(&Effect::Changes)
 }
 
-/// Errors: the command is a change, so it must name the protected context `name` itself.
+/// Fails if the command changes something. Such a command must name the protected context `name`
+/// with `--context`.
 pub(crate) fn check_implied_protected_context(name: &str) -> Result<(), Error> {
     if is_change() {
         return Err(Error::Other(format!(
@@ -109,7 +110,8 @@ pub(crate) fn note_host_of_url(host: &str) {
     HOSTS_OF_URLS.lock().unwrap_or_else(PoisonError::into_inner).push(host.to_ascii_lowercase());
 }
 
-/// Errors: a URL may be of another cluster than the context `name`, which the command line does not name.
+/// Fails if a URL on the command line may belong to another cluster than the implied context
+/// `name`.
 pub(crate) fn check_urls(name: &str, context: &SavedContext) -> Result<(), Error> {
     let hosts = HOSTS_OF_URLS.lock().unwrap_or_else(PoisonError::into_inner);
     match hosts.iter().find(|host| !context.is_at(host)) {

@@ -315,7 +315,8 @@ pub(crate) fn client_of(
     Client::new(config).map_err(Error::call("connect"))
 }
 
-/// The address for applications serves the queues, and does not list the nodes.
+/// Whether `address` is the public gRPC address of a node. That address serves the queues, but not
+/// the `Admin` service that lists the nodes.
 async fn is_public_address(address: &str) -> bool {
     let Ok(channel) = connection::authorized(address) else { return false };
     let reply = timeout(STATUS_TIMEOUT, AdminClient::new(channel).status(StatusRequest {})).await;

@@ -50,7 +50,7 @@ impl UnitError {
 }
 
 /// Parses an RFC 3339 time, or a duration before now such as `-1h`. Returns milliseconds of Unix
-/// time.
+/// time. Fails if the text is neither, or the time is before 1970.
 pub fn time_ms(text: &str) -> Result<u64, UnitError> {
     let time = match text.strip_prefix('-') {
         Some(ago) => {

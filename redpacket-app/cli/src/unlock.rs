@@ -19,7 +19,8 @@ pub(crate) struct UnlockArgs {
     book: bool,
 }
 
-/// Returns `true` if no set stays read-only. Only one node is asked, so that the list has all that was booked.
+/// Runs the command, and returns `true` if no set stays read-only. It does not fail over to another
+/// node, whose list would lack the differences that the first one has booked.
 pub(crate) async fn run(options: &CommonOptions, args: UnlockArgs) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
     let nodes = cluster.of(NodeKind::App);

@@ -179,7 +179,8 @@ async fn create(
     Ok(created.reasons.is_empty())
 }
 
-/// Asks for the confirmation only if the target is not this cluster's.
+/// Takes a backup. If the target belongs to another cluster and `take_over` is given, it asks for
+/// confirmation and then takes the target over.
 async fn create_or_take_over(
     cluster: &Cluster,
     target: &Target,

@@ -248,7 +248,8 @@ async fn create_queue(
     }
 }
 
-/// A pause or a longer retention may be what has kept the messages.
+/// Gives a new queue the overrides that have not ended yet. Without a pause or a longer retention,
+/// the restored messages might be delivered or expire at once.
 async fn restore_overrides(
     client: &Client,
     queue: &str,
@@ -272,7 +273,7 @@ async fn restore_overrides(
     Ok(())
 }
 
-/// Fills the target.
+/// Sends the messages of the backup to the target queue, and records the progress.
 struct Sender<'a> {
     client: &'a Client,
     queue: &'a str,
@@ -386,7 +387,8 @@ const fn is_full(error: &tercet_client::Error) -> bool {
     )
 }
 
-/// It has no deduplication id and no unique key: the new queue would drop messages that the old one had.
+/// Converts a stored message for sending. It leaves out the deduplication id and the unique key,
+/// because the target would otherwise drop messages that the original queue had.
 fn new_message(StoredMessage { message, due_ms }: &StoredMessage, now_ms: u64) -> NewMessage {
     let message = message.clone();
     let mut attributes = message.attributes;

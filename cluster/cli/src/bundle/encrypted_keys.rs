@@ -18,12 +18,14 @@ fn encrypted_name(file: &str) -> String {
     format!("{file}.cred")
 }
 
-/// Whether an earlier installation has encrypted them.
+/// Whether an earlier installation has encrypted the server's keys. Fails if the server's folder
+/// cannot be examined.
 pub(super) fn are_in_use(server: &Server) -> Result<bool, Error> {
     is_present(Path::new(&server.path(&encrypted_name(server.data_key_file))))
 }
 
-/// Whether keys in clear are on the same file system as the data.
+/// Whether the keys should be encrypted: they are stored in clear, on the same file system as the
+/// data.
 pub(super) fn are_needed(server: &Server) -> bool {
     device_of(server.folder) == device_of(server.data) && matches!(are_in_use(server), Ok(false))
 }
@@ -40,7 +42,8 @@ pub(super) fn encrypt(
 ) -> Result<(), Error> {
     for (setting, file) in key_files(server) {
         let Some(key) = files.remove(*file) else { continue };
-        // No update of the firmware changes register 16. Without any register, systemd 252 cannot decrypt.
+        // The keys are bound to PCR 16, which a firmware update does not change. They must be bound
+        // to some register, or systemd 252 cannot decrypt them.
         let arguments = ["encrypt", "--with-key=tpm2", "--tpm2-pcrs=16", "--name", file, "-", "-"];
         let encrypted = run_with_input("systemd-creds", &arguments, &key).map_err(|error| {
             Error::Other(format!(

@@ -118,7 +118,7 @@ impl Folder {
         self.path.join("secrets").join(name)
     }
 
-    /// Keeps the secret if it exists.
+    /// Writes a new secret. An existing one is left unchanged.
     fn create_secret(&self, name: &str, line: &str) -> Result<(), Error> {
         create_private(&self.secret(name), &format!("{line}\n")).map(drop)
     }
@@ -188,7 +188,8 @@ impl Folder {
         Ok(Written { hosts, is_current_context })
     }
 
-    /// Only the payment server asks an operator for a certificate.
+    /// Writes the operator's folder. It gets a client certificate only if the cluster has a payment
+    /// server, because the queue server does not ask for one.
     fn write_operator(&self, hosts: &Hosts, authority: &Authority) -> Result<(), Error> {
         if hosts.app.is_none() {
             create_directory(&self.operator())?;
@@ -200,7 +201,7 @@ impl Folder {
         authority.issue(&self.operator(), &request)
     }
 
-    /// Also deletes the bundles of hosts that have left, so that nobody installs one of them.
+    /// Writes the bundles, and deletes those of hosts that have left, so that nobody installs them.
     fn write_bundles(&self, bundles: &BTreeMap<String, Bundle>) -> Result<(), Error> {
         let folder = self.path.join("bundles");
         create_directory(&folder)?;

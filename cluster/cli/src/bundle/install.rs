@@ -220,11 +220,11 @@ struct NodeInstallation {
     files: Files,
     /// Whether a running node needs a restart.
     is_outdated: bool,
-    /// For the operator.
+    /// Lines that tell the operator what will change.
     changes: Vec<String>,
 }
 
-/// What a host has of a server.
+/// The settings, files and data of a server that are on the host now.
 pub(super) struct Installed {
     pub(super) settings: Table,
     pub(super) files: Files,
@@ -280,7 +280,7 @@ impl NodeInstallation {
         Ok(Self { server, name, address, user_id, settings, files, is_outdated, changes })
     }
 
-    /// Lets the installed server read the settings.
+    /// Runs the installed server with `--check` on the new settings. Fails if it rejects them.
     fn check_settings(&self) -> Result<(), Error> {
         let arguments = ["server", "--check", "--config", "/dev/stdin"];
         let variables = changes::variables(&self.files);
@@ -307,7 +307,8 @@ impl NodeInstallation {
         )))
     }
 
-    /// Returns what has happened to the service.
+    /// Installs the node, and starts or restarts it if necessary. Returns the result in words, such
+    /// as "restarted".
     async fn run(&self, is_forced: bool) -> Result<&'static str, Error> {
         let Server { unit, folder, .. } = *self.server;
         let is_running = is_active(unit);
@@ -492,7 +493,7 @@ impl Installed {
         )))
     }
 
-    /// Whether the file `name` among `files` has none of the keys that it has now.
+    /// Whether the new version of the key file `name` contains none of the installed keys.
     fn loses_all_keys(&self, name: &str, files: &Files) -> bool {
         let (Some(old), Some(new)) = (self.files.get(name), files.get(name)) else { return false };
         keys_in(old).is_disjoint(&keys_in(new))
@@ -568,7 +569,7 @@ fn is_own_address(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }
 
-/// The service's user must be able to enter the folder. The files protect themselves.
+/// Creates a folder that the service's user can enter. Each file in it has its own, stricter mode.
 fn create_public_folder(folder: &str) -> Result<(), Error> {
     let folder = Path::new(folder);
     fs::create_dir_all(folder).map_err(Error::on(folder))?;

@@ -59,7 +59,8 @@ pub(super) fn prepare(host: &str, files: &Files) -> Result<Files, Error> {
     Ok(files)
 }
 
-/// Lets `HAProxy` check a copy. Given files that it refuses, it would keep serving, and fail only at its next start.
+/// Lets `HAProxy` check a copy of the files. If invalid files were installed, it would keep serving
+/// with its old configuration, and fail only at its next start.
 fn check_files(files: &Files) -> Result<(), Error> {
     let copy = tempfile::tempdir_in(HAPROXY_FOLDER).map_err(Error::on(HAPROXY_FOLDER.as_ref()))?;
     let folder = copy.path().display().to_string();

@@ -368,7 +368,8 @@ impl Change {
     }
 }
 
-/// A host alone stands for its queue node, so a payment node needs its port.
+/// How the suggested commands name a node. A bare host name means that host's queue node, so a
+/// payment node is named with its port.
 fn name_in_commands(server: &Server, node: &Node) -> String {
     match server.kind {
         NodeKind::Queue => node.host.clone(),

@@ -28,7 +28,8 @@ pub(super) const HAPROXY_TEMPLATE: &str = include_str!("haproxy.cfg");
 const HAPROXY_GRPC_TEMPLATE: &str = include_str!("haproxy-grpc.cfg");
 /// Keeps each phone at one node, which has its place in line during a peak.
 const HAPROXY_PHONE_AFFINITY: &str = "  balance hdr(authorization)\n  hash-type consistent\n";
-/// That of a queue node. The load balancer has another, because it may run on the same host.
+/// The public gRPC port of a queue node. The load balancer uses another port, because it may run on
+/// the same host.
 const PUBLIC_GRPC_PORT: u16 = 7001;
 /// As in [`HAPROXY_GRPC_TEMPLATE`].
 const LOAD_BALANCER_GRPC_PORT: i64 = 7443;
@@ -52,7 +53,7 @@ pub(super) struct Settings {
     environment: BTreeMap<String, String>,
 }
 
-/// All that the generated files follow from.
+/// The inputs from which the bundles and the configuration of Prometheus are generated.
 pub(super) struct Renderer<'a> {
     pub(super) hosts: &'a Hosts,
     pub(super) settings: &'a Settings,
@@ -244,7 +245,8 @@ impl Renderer<'_> {
         ]))
     }
 
-    /// The name of a job has that of the cluster, so that one Prometheus can load the files of several.
+    /// One scrape job, or an empty text if there are no hosts. Its name includes the cluster's
+    /// name, so that one Prometheus can load the files of several clusters.
     fn scrape_job<'a>(
         &self,
         job: &str,
@@ -404,7 +406,8 @@ fn lines(lines: impl Iterator<Item = String>) -> String {
     lines.map(|line| line + "\n").collect()
 }
 
-/// The error names the line, but does not quote it, because it may contain a secret.
+/// Reads a TOML file. A syntax error names the line but does not quote it, because it may contain a
+/// secret.
 pub(super) fn read_toml<T: serde::de::DeserializeOwned>(file: &Path) -> Result<T, Error> {
     let text = std::fs::read_to_string(file).map_err(Error::on(file))?;
     toml::from_str(&text).map_err(|error| {

@@ -26,7 +26,8 @@ const CLOCK_SKEW: Duration = Duration::from_secs(3600);
 /// The name of an authority includes this many bytes of its public key.
 const KEY_ID_BYTES: usize = 8;
 
-/// Whether a directory contains an authority, and not the remains of an interrupted `init`.
+/// Whether a directory contains an authority, and not just the remains of an interrupted `init`.
+/// Fails if the directory cannot be examined.
 pub(crate) fn is_complete(directory: &Path) -> Result<bool, Error> {
     is_present(&directory.join(AUTHORITY_KEY_FILE))
 }
@@ -55,7 +56,8 @@ pub struct CertificateRequest<'a> {
 }
 
 impl Authority {
-    /// Creates an authority that is valid for `days`. Fails if the directory already contains one.
+    /// Creates an authority that is valid for `days`. Fails if the directory already contains one,
+    /// or cannot be read or written.
     pub fn init(directory: &Path, days: u32) -> Result<(), Error> {
         if is_complete(directory)? {
             let name = directory.display();

@@ -240,7 +240,7 @@ impl<'de, T: FromStr<Err: Display>> Deserialize<'de> for Text<T> {
 struct Json(String);
 
 impl Json {
-    /// Returns `None` for an empty text.
+    /// Returns `None` if the text is empty or not JSON.
     fn of(text: &str) -> Option<Self> {
         serde_json::from_str::<serde_json::Value>(text).ok().map(|value| Self(value.to_string()))
     }
@@ -653,7 +653,8 @@ fn take_tags(metadata: &mut Metadata) -> Metadata {
     tags.map(|(key, value)| (key[TAG_PREFIX.len()..].to_owned(), value)).collect()
 }
 
-/// The server's metadata also has the tags, and one `setting`.
+/// The metadata as the server stores it: the given entries, the tags with their prefix, and
+/// `setting` if there is one.
 fn all_metadata(metadata: &Metadata, tags: &Metadata, setting: Option<(&str, String)>) -> Metadata {
     let mut all = metadata.clone();
     for (key, value) in tags {

@@ -237,7 +237,7 @@ fn topic_table(topic: &TopicDefinition) -> Table {
     table
 }
 
-/// An empty section is left out.
+/// Adds a section to a table, unless the section is empty.
 fn add_section(table: &mut Table, name: &str, section: Table) {
     if !section.is_empty() {
         table.insert(name.to_owned(), section.into());

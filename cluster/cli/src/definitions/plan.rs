@@ -76,7 +76,7 @@ impl<T: Serialize> Transition<T> {
         }
     }
 
-    /// A creation is compared with the `defaults`.
+    /// The settings that change. For a creation, these are the ones that differ from `defaults`.
     fn differences(&self, defaults: &T) -> Vec<Difference> {
         let Some(after) = &self.after else { return Vec::new() };
         let before = flat_settings(self.before.as_ref().unwrap_or(defaults));
@@ -181,7 +181,7 @@ fn flat_settings(definition: &impl Serialize) -> Table {
     flat
 }
 
-/// The changes. Without `prunes`, nothing is deleted.
+/// Plans the changes that turn `current` into `wanted`. Nothing is deleted unless `prunes` is true.
 pub(super) fn plan(
     mut current: Definitions,
     wanted: Definitions,
@@ -384,7 +384,8 @@ fn plan_schedules(
     Ok(changes)
 }
 
-/// Programs store metadata, too, so a key stays unless the file has it.
+/// Copies the keys that the file does not set from `before` to `after`, because programs store
+/// metadata too.
 fn keep_metadata(before: &Metadata, after: &mut Metadata) {
     *after = before.clone().into_iter().chain(std::mem::take(after)).collect();
 }

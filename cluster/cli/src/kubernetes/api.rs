@@ -94,7 +94,7 @@ impl Api {
             .ok_or_else(|| Error::Other("the service account's token names no issuer".to_owned()))
     }
 
-    /// It is read each time, because Kubernetes replaces it.
+    /// Reads the token of the service account. It is not cached, because Kubernetes replaces it.
     fn token(&self) -> Result<String, Error> {
         read(&self.service_account.join("token"))
     }
@@ -138,7 +138,8 @@ impl Api {
     }
 }
 
-/// It leaves out the parser's error, which could contain a part of the secret.
+/// The error for a secret that cannot be decoded. It leaves out the parser's error, which could
+/// contain a part of the secret.
 fn not_text(secret: &str) -> Error {
     Error::Other(format!("the secret {secret} has an entry that is not text"))
 }

@@ -20,7 +20,7 @@ use crate::{admin, key, units};
 const KEY_PAIR_FILE: &str = "key";
 /// Begins the inventory's entry for a role.
 const ROLE_ITEM: &str = "role.";
-/// Only a person stops a flow.
+/// The admin pod never pauses a flow. That decision is left to a person.
 const KEEP_FLOWS: &str = "--flows=keep";
 
 /// Succeeds when the cluster is as the plan says, and healthy.

@@ -119,7 +119,8 @@ async fn accept(listener: TcpListener, directory: ClusterDir, backend: Backend) 
     }
 }
 
-/// Any failure closes the connection of the client, which then retries.
+/// Passes a connection on to a node. Any failure closes the connection, and the client then
+/// retries.
 async fn forward(mut client: TcpStream, directory: ClusterDir, backend: Backend) {
     // The file is read each time, because nodes are added and removed.
     let Ok(cluster) = directory.cluster() else { return };

@@ -114,8 +114,10 @@ impl FromStr for NodeSelector {
     }
 }
 
-/// Starts a new cluster, or the stopped one in the directory. Returns when every node is ready. If
-/// one does not become ready, all are stopped.
+/// Starts a new cluster, or the stopped one in the directory. Returns when every node is ready.
+/// Fails with `ClusterRunning` if a node runs already, and with `NotReady` if one does not become
+/// ready; all nodes are then stopped again. It also fails if the options contradict the existing
+/// cluster.
 pub async fn up(
     directory: &ClusterDir,
     options: &LocalClusterOptions,
@@ -366,7 +368,9 @@ pub(crate) async fn start(directory: &ClusterDir, name: &str) -> Result<NodeEntr
     Ok(entry)
 }
 
-/// As [`start`], for a node that was killed: waits until its process has ended.
+/// Starts a node that was killed, once its process has ended. Returns when the node is ready. Fails
+/// with `NodeStillExiting` if the process does not end in time, and with `NodeNotFound` or
+/// `NotReady`.
 pub async fn start_killed(directory: &ClusterDir, name: &str) -> Result<NodeEntry, Error> {
     retry_until_exited(|| start(directory, name)).await
 }
@@ -390,7 +394,8 @@ async fn retry_until_exited<T, S: Future<Output = Result<T, Error>>>(
     }
 }
 
-/// Stops all nodes, the balancer and the example shop. Returns how many nodes were running.
+/// Stops all nodes, the balancer and the example shop. Returns how many nodes were running. Fails
+/// if the cluster's directory cannot be locked or read.
 pub async fn stop_all(directory: &ClusterDir) -> Result<usize, Error> {
     let _lock = directory.lock()?;
     let cluster = directory.cluster()?;

@@ -5,8 +5,9 @@ use tercet_admin::hosts::host_of;
 use crate::cluster_dir::{ClusterFile, NodeEntry};
 use crate::error::Error;
 
-/// The name of the node among `nodes`. Of two at one address it is the older, whose disk was replaced. An unknown
-/// one is returned as it is, because the caller has the better error.
+/// The name of the node among `nodes` that `given` means. If two nodes have the same address
+/// because a disk was replaced, the older one is chosen. An unknown name is returned unchanged,
+/// because the caller can give a better error. Fails if `given` matches several addresses.
 pub(super) fn resolve_among(nodes: &[NodeEntry], given: &str) -> Result<String, Error> {
     let mut matching = nodes.iter().filter(|node| is_meant(node, given));
     let Some(first) = matching.next() else { return Ok(given.to_owned()) };

@@ -25,7 +25,8 @@ pub struct NewUnit {
 }
 
 /// Adds a unit on `nodes`, or on the nodes with the fewest replicas if that is empty. Returns when
-/// its shards have leaders. Fails with `InvalidArgument` if `nodes` are no valid members.
+/// its shards have leaders. Fails with `InvalidArgument` if `nodes` are not valid members. After
+/// any other error the unit may exist; the error says so.
 pub async fn add_unit(
     cluster: &ClusterFile,
     kind: NodeKind,

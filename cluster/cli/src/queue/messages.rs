@@ -34,7 +34,8 @@ pub(crate) struct Bodies {
 }
 
 impl Bodies {
-    /// Fails if several bodies would share a deduplication id, because only the first would be kept.
+    /// Fails if several bodies would share a deduplication id, because only the first would be
+    /// kept.
     pub(crate) fn check_dedup_id(&self, dedup_id: &str) -> Result<(), Error> {
         if self.bodies.len() > 1 && !dedup_id.is_empty() {
             let reason = "--dedup-id identifies one message; send each body with its own id";

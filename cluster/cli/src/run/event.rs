@@ -48,8 +48,9 @@ fn attribute_value(MessageAttribute { data_type, value, .. }: &MessageAttribute)
     encoded
 }
 
-/// The messages that a response reports as failed, by their indexes. A response without
-/// `batchItemFailures` reports none. Errors: the object or its list is invalid, which fails all of them.
+/// The indexes of the messages that a response reports as failed. A response without
+/// `batchItemFailures` reports none. Fails if the response or its list is invalid; the caller then
+/// counts all messages as failed.
 pub(super) fn reported_failures(
     messages: &[Message],
     response: &[u8],

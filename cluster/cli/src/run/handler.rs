@@ -19,7 +19,7 @@ pub(super) enum Handler {
         function: Arc<Function>,
         runtime: Option<Box<Runtime>>,
     },
-    /// It is probed at the start, and after a request that got no response.
+    /// An HTTP service. It is probed at the start, and after a request that got no response.
     Service {
         target: HttpTarget,
         has_answered: bool,

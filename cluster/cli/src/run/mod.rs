@@ -141,7 +141,8 @@ async fn read_visibility_timeout(
     Ok(Duration::from_secs(attributes.lease_s().into()))
 }
 
-/// While the queue cannot be read, as in an overload, the last value stays.
+/// Reads the queue's visibility timeout again and again. While the queue cannot be read, as in an
+/// overload, the last value stays.
 async fn follow_visibility_timeout(
     client: Client,
     queue: String,

@@ -141,7 +141,8 @@ impl Runtime {
         }
     }
 
-    /// Errors: the process has ended, or cannot load its handler.
+    /// Waits for the next call of the process. Fails if the process has ended, or cannot load its
+    /// handler.
     async fn next_call(&mut self) -> Result<Call, HandlerError> {
         tokio::select! {
             biased;

@@ -93,7 +93,8 @@ impl LedgerCalls {
         Ok(Self { nodes: app_endpoints(addresses, 0)?, credential })
     }
 
-    /// Makes a call, and repeats it with the same ids until its outcome is known.
+    /// Makes a call, and repeats it with the same ids until its outcome is known. `Refused` means
+    /// that nothing was changed. After `Failed`, the call may have been applied.
     pub(crate) async fn call<Q, R, F>(
         &self,
         name: &str,

@@ -131,8 +131,8 @@ async fn list_suspense(cluster: &ClusterFile) -> Result<Vec<Record>, Error> {
     Ok(records)
 }
 
-/// The shards of the ledger, including those whose nodes are all down.
-/// Fails if no app node responds.
+/// The shards of the ledger, including those whose nodes are all down. Fails if no app node
+/// responds.
 async fn ledger_shards(cluster: &ClusterFile) -> Result<BTreeSet<u32>, Error> {
     let views = admin::wait_for_statuses(cluster.of(NodeKind::App)).await;
     let mut shards = known_shards(views.iter().filter_map(|view| view.reply.as_ref().ok()));
