@@ -9,7 +9,7 @@
 //!
 //! A shard that is recovered may lack its last entries, and would give new records the numbers of
 //! lost ones. So its outbox begins a new *incarnation*, whose records are new to the target whatever
-//! their numbers. Records that waited before keep the former incarnation, and are still applied once.
+//! their numbers. Records that waited before keep their incarnation, and are still applied once.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,7 +64,7 @@ pub struct OutboxStatus {
 }
 
 /// The sender's position in a stream.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 struct SendPosition {
     /// The sequence number for the next posted record.
     #[bilrost(1)]
@@ -72,26 +72,34 @@ struct SendPosition {
     /// The sequence number of the last record that the target has acknowledged.
     #[bilrost(2)]
     acknowledged: u64,
-    /// Records with lower numbers were posted before a recovery.
+    /// The former incarnations of which records still wait, the oldest first.
     #[bilrost(3)]
+    former: Vec<FormerIncarnation>,
+}
+
+/// An incarnation that a recovery has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+struct FormerIncarnation {
+    /// The first sequence number of the stream after that recovery.
+    #[bilrost(1)]
     resumed_at: u64,
-    /// The incarnation of those records.
-    #[bilrost(4)]
-    former_incarnation: u64,
+    #[bilrost(2)]
+    incarnation: u64,
 }
 
 impl Tagged for SendPosition {}
 
 impl SendPosition {
-    const fn first_waiting(self) -> u64 {
+    const fn first_waiting(&self) -> u64 {
         self.acknowledged.saturating_add(1)
     }
 
-    const fn has_former_records(self) -> bool {
-        self.first_waiting() < self.resumed_at
+    /// Whether a record of the present incarnation waits.
+    fn has_present_records(&self) -> bool {
+        self.waiting() > 0 && self.former.last().is_none_or(|last| last.resumed_at < self.next)
     }
 
-    const fn waiting(self) -> u64 {
+    const fn waiting(&self) -> u64 {
         self.next.saturating_sub(self.first_waiting())
     }
 }
@@ -135,23 +143,18 @@ impl Outbox {
 
     /// The incarnation of the first pending records for `target`.
     pub(crate) fn incarnation(&self, target: Destination) -> u64 {
-        match self.streams.get(&target) {
-            Some(position) if position.has_former_records() => position.former_incarnation,
-            _ => self.incarnation,
-        }
+        let oldest = self.streams.get(&target).and_then(|position| position.former.first());
+        oldest.map_or(self.incarnation, |former| former.incarnation)
     }
 
     /// Begins a new incarnation. Its number is derived from the time, because the lost entries may
     /// have begun one too.
-    ///
-    /// A stream remembers only one former incarnation. If records of that one still wait, the
-    /// records behind them join the new incarnation. The target applies those a second time if the
-    /// lost entries had already delivered them.
     pub(crate) fn restart(&mut self, now: TimestampMs, rows: &mut Rows) {
         for (&target, position) in &mut self.streams {
-            if position.waiting() > 0 && !position.has_former_records() {
-                position.resumed_at = position.next;
-                position.former_incarnation = self.incarnation;
+            if position.has_present_records() {
+                let ended =
+                    FormerIncarnation { resumed_at: position.next, incarnation: self.incarnation };
+                position.former.push(ended);
                 HostKey::OutboxStream { target }.put(position, rows);
             }
         }
@@ -191,6 +194,8 @@ impl Outbox {
             HostKey::OutboxRecord { target, sequence: position.acknowledged }.delete(rows);
         }
 
+        let first_waiting = position.first_waiting();
+        position.former.retain(|former| first_waiting < former.resumed_at);
         if position.waiting() == 0 {
             self.pending.remove(&target);
         }
@@ -228,7 +233,7 @@ impl Outbox {
 
         let mut sequence = position.first_waiting();
         let from = HostKey::OutboxRecord { target, sequence }.to_bytes();
-        let end = if position.has_former_records() { position.resumed_at } else { position.next };
+        let end = position.former.first().map_or(position.next, |former| former.resumed_at);
         let to = HostKey::OutboxRecord { target, sequence: end }.to_bytes();
 
         let mut records = Vec::new();

@@ -21,6 +21,12 @@ fn acknowledge(host: &mut TestHost, target: Destination, upto: u64) {
     host.apply_system(2, SystemCommand::Acknowledge { target, upto });
 }
 
+/// A recovery takes effect with the entry after it.
+fn recover(host: &mut TestHost) {
+    host.apply_system(1, SystemCommand::Recovered { shard_count: 2 });
+    host.apply_system(1, SystemCommand::KeepAlive {});
+}
+
 /// The records that wait for `target`.
 fn waiting(host: &TestHost, target: Destination) -> Vec<(u64, Bytes)> {
     let records =
@@ -193,6 +199,35 @@ fn recovered_source_repeats_no_waiting_record_and_no_new_one_is_taken_for_a_lost
     assert_eq!(waiting(&host, to), [(4, number(800))]);
     assert_eq!(deliver(&mut target, host.host.outbox_incarnation(to), 4, &[800]), (4, None));
     assert_eq!(target.received(), 4 + 5 + 6 + 70 + 800);
+}
+
+#[test]
+fn source_that_is_recovered_again_repeats_no_record() {
+    let (mut host, to) = (TestHost::new(), Destination::from(TARGET));
+    let mut target = TestHost::new();
+
+    // Each record arrives, but the next recovery loses its acknowledgement.
+    let mut incarnation = 1;
+    for (sequence, record) in [(1, 4), (2, 50), (3, 600)] {
+        post(&mut host, to, record);
+        assert_eq!(deliver(&mut target, incarnation, sequence, &[record]), (sequence, None));
+        recover(&mut host);
+        host.reload();
+        // A stream without records has the present incarnation.
+        incarnation = host.host.outbox_incarnation(SOURCE);
+    }
+    recover(&mut host);
+    post(&mut host, to, 7_000);
+
+    for (sequence, record) in [(1, 4), (2, 50), (3, 600), (4, 7_000)] {
+        host.reload();
+        assert_eq!(waiting(&host, to), [(sequence, number(record))]);
+        let reply = deliver(&mut target, host.host.outbox_incarnation(to), sequence, &[record]);
+        assert_eq!(reply, (sequence, None));
+        acknowledge(&mut host, to, sequence);
+    }
+    assert_eq!(target.received(), 7_654);
+    assert_eq!(host.host.outbox_incarnation(to), host.host.outbox_incarnation(SOURCE));
 }
 
 #[test]
