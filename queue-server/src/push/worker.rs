@@ -43,6 +43,7 @@ use super::resolver::Resolver;
 use super::tls_client::TlsClient;
 use super::window::{USUAL_CONCURRENCY, Window};
 use crate::node::Node;
+use crate::service::drop_lost_messages;
 use crate::service::metrics::request_counters::CountedRequest;
 use crate::sns::delivery_policy::DeliveryPolicy;
 use crate::sns::{self, SUBJECT, SnsNotification, links};
@@ -544,6 +545,10 @@ impl Pusher {
             let command = Command::settle_each(queue, receipts, SettleAction::Return);
             let _ = self.shard.propose(RequestId::NONE, &command).await;
             return None;
+        }
+
+        if stored.iter().any(Option::is_none) {
+            Box::pin(drop_lost_messages(&self.shard, queue, deliveries)).await;
         }
         Some(stored)
     }

@@ -88,7 +88,9 @@ pub(crate) use self::error::{
     ServiceError, ServiceRefusal, ServiceResult, ensure_any_success, ensure_honoured,
 };
 pub(crate) use self::leader::leader_call::LeaderCall;
-pub(crate) use self::messages::delivery::{ReplyBudget, Undelivered, undo_receives};
+pub(crate) use self::messages::delivery::{
+    ReplyBudget, Undelivered, drop_lost_messages, undo_receives,
+};
 pub(crate) use self::messages::notifications::{NotificationReader, wrap_in_notifications};
 pub(crate) use self::messages::schedules::run_schedules;
 pub(crate) use self::parts::load_shedding::{CallClass, OVERLOADED};

@@ -225,8 +225,8 @@ pub enum DueWork {
         #[bilrost(3)]
         is_forward: bool,
     },
-    /// A dead letter, or the copy of a published message, cannot move to another shard, because a
-    /// recovery has lost its body. It is dropped, and counted as lost.
+    /// A message cannot be delivered or moved to another shard, because a recovery has lost its
+    /// body. It is dropped even if it is leased, and counted as lost.
     #[bilrost(tag(21), message)]
     MissingBody {
         /// The queue.

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use tercet_machine::{BodyRef, Layout as _, RowSource, StoreFailure, TimestampMs};
 
+use crate::commands::due_work::DueWork;
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::ids::{MessageId, QueueId};
 use crate::model::message::{MessageRow, size};
@@ -69,7 +70,7 @@ impl<'a> QueueReader<'a> {
     }
 
     /// The messages of these deliveries with their stored bodies, in order. An element is `None` if the message
-    /// was removed since.
+    /// was removed since, or its body is missing.
     pub(crate) fn delivered(
         self,
         deliveries: &[LeasedMessage],
@@ -88,6 +89,26 @@ impl<'a> QueueReader<'a> {
                 },
             )
             .collect())
+    }
+
+    /// See [`crate::QueueMachine::lost_bodies`].
+    pub(crate) fn lost_bodies(
+        self,
+        deliveries: &[LeasedMessage],
+    ) -> Result<Vec<DueWork>, StoreFailure> {
+        let mut items = Vec::new();
+        for delivery in deliveries {
+            // The body of a message in transit is in the outbox.
+            let is_in_transit = self.queue.parts().leases.is_in_transit(delivery.seq);
+            if is_in_transit || !self.queue.still_has(delivery) {
+                continue;
+            }
+
+            if self.rows.body(delivery.id.body())?.is_none() {
+                items.push(DueWork::MissingBody { queue: self.queue.id(), seq: delivery.seq });
+            }
+        }
+        Ok(items)
     }
 
     /// The sizes of up to `count` half messages whose checks are due at `now`, in the order of their

@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use tercet_machine::{RowSource, ShardId, StoreFailure, TimestampMs};
 
+use crate::commands::due_work::DueWork;
 use crate::commands::message_change::MessageAction;
 use crate::history::change_message::PreparedChange;
 use crate::history::find_message::{LocatedMessage, find_in_shard};
@@ -90,7 +91,8 @@ impl QueueMachine {
     }
 
     /// The messages of these deliveries with their stored bodies, in order. An element is `None` if
-    /// the message was removed since, or the delivery is unknown. Errors: as [`Self::message`].
+    /// the message was removed since, its body is missing, or the delivery is unknown.
+    /// Errors: as [`Self::message`].
     pub fn delivered(
         &self,
         rows: &dyn RowSource,
@@ -99,6 +101,18 @@ impl QueueMachine {
     ) -> Result<Vec<Option<(MessageRow, Bytes)>>, StoreFailure> {
         let Some(queue) = self.queues.get(queue) else { return Ok(vec![None; deliveries.len()]) };
         QueueReader::new(queue, rows).delivered(deliveries)
+    }
+
+    /// The items of a tick that drop those of these messages whose bodies a recovery has lost.
+    /// `rows` must be the stored rows, and not a view that hides bodies. Errors: the store failed.
+    pub fn lost_bodies(
+        &self,
+        rows: &dyn RowSource,
+        queue: QueueId,
+        deliveries: &[LeasedMessage],
+    ) -> Result<Vec<DueWork>, StoreFailure> {
+        let Some(reader) = self.reader(rows, queue) else { return Ok(Vec::new()) };
+        reader.lost_bodies(deliveries)
     }
 
     /// When the oldest visible, leased or parked message was enqueued (CMQ: minMsgTime). This scans every

@@ -65,6 +65,11 @@ impl Queue {
     /// Whether the message of a delivery is still in the queue, in whatever state.
     pub(crate) fn still_has(&self, delivery: &LeasedMessage) -> bool {
         let seq = delivery.seq;
+        // The delivery may be of a deleted queue with the same name, whose positions are used again.
+        if self.index.find_id(seq) != Some(delivery.id) {
+            return false;
+        }
+
         self.leases.get(delivery.receipt).is_some_and(|lease| lease.seq == seq)
             || self.index.is_ready(seq)
             || self.is_parked(seq)

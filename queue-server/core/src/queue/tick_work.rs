@@ -198,12 +198,17 @@ impl<'a> TickWork<'a> {
         rows: &mut Rows,
     ) -> WorkOutcome {
         let queue = &mut *self.queue;
-        if !queue.is_unleased(seq) {
+        if queue.is_unleased(seq) {
+            queue.take_unleased(seq, rows);
+            queue.erase(seq, rows);
+        } else if let Some((delivery, lease)) = queue.leases.at_position(seq)
+            && !lease.is_in_transit
+        {
+            queue.erase_leased(delivery, rows);
+        } else {
             return WorkOutcome::NotDue;
         }
 
-        queue.take_unleased(seq, rows);
-        queue.erase(seq, rows);
         queue.count_departures(Departure::Lost, 1, now);
         WorkOutcome::Readied(queue.id)
     }

@@ -140,11 +140,55 @@ fn a_message_group_expires_in_order_while_its_first_message_is_in_flight() {
 }
 
 #[test]
+fn only_a_stored_message_without_a_body_is_taken_for_lost() {
+    let (mut test, queue, _) = with_queues(to_dead());
+    let ids = test.send(queue, &[("intact", 0), ("lost", 0), ("deleted", 0)]);
+    let deliveries = test.receive(queue, 3, 1_000);
+    test.lose_body(ids[1]);
+    test.run(&Command::settle_each(
+        queue,
+        [deliveries[2].receipt],
+        tercet_queue_core::SettleAction::Ack,
+    ));
+
+    let items = test.machine().lost_bodies(&test.store, queue, &deliveries).expect("readable");
+    assert_eq!(items, [DueWork::MissingBody { queue, seq: deliveries[1].seq }]);
+}
+
+#[test]
+fn the_delivery_of_another_queue_takes_no_message_for_lost() {
+    let (mut test, former, queue) = with_queues(to_dead());
+    test.send(former, &[("deleted", 0)]);
+    let deliveries = test.receive(former, 1, 1_000);
+    test.ack(former, &[deliveries[0].receipt]);
+    test.send(queue, &[("at the same position", 0)]);
+
+    let items = test.machine().lost_bodies(&test.store, queue, &deliveries).expect("readable");
+    assert_eq!(items, []);
+}
+
+#[test]
 fn a_dead_letter_without_a_body_is_counted_as_lost() {
     let (mut test, queue, _) = with_queues(to_dead());
     test.send(queue, &[("lost in a recovery", 0)]);
     test.run(&Command::Tick { items: vec![DueWork::MissingBody { queue, seq: 1 }] });
     assert_eq!((test.status(queue).totals.lost, test.leftover_rows()), (1, 0));
+}
+
+#[test]
+fn a_leased_message_without_a_body_is_counted_as_lost_and_frees_its_group() {
+    for group_batches in [false, true] {
+        let (mut test, queue, _) = with_queues(Attributes { group_batches, ..to_dead() });
+        let messages = ["lost", "next"].map(|body| in_lane(body, (4, "", "group"))).into();
+        let ids = test.send_messages(queue, messages);
+        test.lose_body(ids[0]);
+        let seq = test.receive(queue, 1, 1_000)[0].seq;
+
+        // Two receives can find the same message.
+        test.run(&Command::Tick { items: vec![DueWork::MissingBody { queue, seq }; 2] });
+        assert_eq!((test.status(queue).totals.lost, test.counts(queue)), (1, (1, 0, 0)));
+        assert_eq!(test.receive_bodies(queue, 1, 1_000), ["next"]);
+    }
 }
 
 #[test]

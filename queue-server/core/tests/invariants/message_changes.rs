@@ -166,6 +166,17 @@ fn message_whose_body_is_lost_cannot_leave_its_shard_but_can_be_deleted() {
 }
 
 #[test]
+fn a_message_in_transit_is_not_taken_for_lost() {
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
+    let id = test.send(queue, &[("x", 0)])[0];
+    let deliveries = test.receive(queue, 1, 1_000);
+    assert_eq!(change(&mut test, queue, id, &move_away()), Reply::InTransit);
+
+    let items = test.machine().lost_bodies(&test.store, queue, &deliveries).expect("readable");
+    assert_eq!(items, []);
+}
+
+#[test]
 fn refused_move_changes_nothing() {
     for state in STATES {
         let (mut test, queue, id) = one_message(state);

@@ -3,6 +3,7 @@
 use tercet_machine::{RequestId, StoreFailure};
 use tercet_proto::limits::MAX_REPLY_BYTES;
 use tercet_proto::queue::v1::Message;
+use tercet_queue_core::limits::MAX_TICK_ITEMS;
 use tercet_queue_core::{
     Command, DeliveryNumber, LeasedMessage, MessageId, QueueId, QueueMachine, SettleAction,
     Settlement,
@@ -66,7 +67,11 @@ pub(super) async fn read_messages(
         shard.read_stale(|view| read_rows(view, &service.node().data_keys, queue, deliveries));
     let (messages, read_count) = read_after_change(read)?;
 
-    let excess = deliveries.get(read_count..).unwrap_or_default();
+    let (examined, excess) = deliveries.split_at(read_count);
+    if messages.len() < examined.len() {
+        Box::pin(drop_lost_messages(shard, queue, examined)).await;
+    }
+
     if !excess.is_empty() {
         let excess = excess.iter().map(|delivery| (delivery.receipt, delivery.id)).collect();
         Box::pin(return_excess(shard, queue, excess)).await;
@@ -75,6 +80,27 @@ pub(super) async fn read_messages(
         }
     }
     Ok(messages)
+}
+
+/// Drops the messages whose bodies a recovery has lost, and counts them as lost. Otherwise they would
+/// be leased again and again, and hold up their groups. After a failure, the next receive tries again.
+pub(crate) async fn drop_lost_messages(
+    shard: &RaftGroup<QueueMachine>,
+    queue: QueueId,
+    deliveries: &[LeasedMessage],
+) {
+    let read = shard.read_stale(|view| view.machine.lost_bodies(view.rows, queue, deliveries));
+    let Ok(Ok(items)) = read else { return };
+
+    for items in items.chunks(MAX_TICK_ITEMS) {
+        tracing::error!(
+            shard = shard.id().0,
+            queue_id = queue.0,
+            count = items.len(),
+            "dropping messages whose bodies were lost in a recovery"
+        );
+        let _ = shard.propose(RequestId::NONE, &Command::Tick { items: items.to_vec() }).await;
+    }
 }
 
 /// Returns the messages that a reply leaves out to their queue. Each settlement names its message,
@@ -112,7 +138,7 @@ pub(in crate::service) fn read_after_change<T>(
 }
 
 /// Returns the messages and the number of deliveries that were read. Messages that were
-/// acknowledged or have expired meanwhile are omitted.
+/// acknowledged or have expired meanwhile are omitted, and so are those without a body.
 fn read_rows(
     view: &View<'_, QueueMachine>,
     keys: &DataKeys,
