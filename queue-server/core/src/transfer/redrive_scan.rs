@@ -101,7 +101,7 @@ impl<'a> RedriveScan<'a> {
 
 impl Router<'_> {
     /// The matching messages after the cursor, at most as many as the job may move in a second.
-    /// Returns `None` if the tick is too full for the first one.
+    /// Returns `None` if the tick is too full for the first one, or the leader cannot decrypt it.
     pub(crate) fn redrive_batch(
         &self,
         queue: &Queue,
@@ -143,7 +143,12 @@ impl Router<'_> {
                     continue;
                 }
                 let BodyForTick::Found(body) = bodies.read(row.id)? else { continue };
-                if !policy.open(&body).is_some_and(|opened| row.has_attributes(&opened, wanted)) {
+                let Some(opened) = policy.open(&body) else {
+                    // The message may match, so the job waits until a leader has its key.
+                    batch.to = seq;
+                    break;
+                };
+                if !row.has_attributes(&opened, wanted) {
                     continue;
                 }
                 read_body = Some(body);

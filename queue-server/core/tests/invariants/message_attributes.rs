@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tercet_queue_core::{
     Attributes, Command, DeadLetterCount, Header, MessageAttribute, MessageView, NewMessage,
     PeekState, Publication, QueueId, RedriveFilter, RedriveOptions, Refusal, Reply, SearchFilter,
-    SearchQuery, TopicAttributes, TopicCommand, append_attributes,
+    SearchQuery, TeamTurns, TickPolicy, TopicAttributes, TopicCommand, append_attributes,
 };
 
 use crate::migrations::{REMOTE, run_until_idle, start_migration};
@@ -136,4 +136,40 @@ fn search_and_redrive_find_messages_with_all_wanted_attributes() {
         test.tick();
         assert_eq!(ids(test.peek(target, PeekState::Visible)), expected, "{wanted:?}");
     }
+}
+
+/// A leader that has no data key.
+struct WithoutKeys;
+
+impl TickPolicy for WithoutKeys {
+    fn open(&self, _: &Bytes) -> Option<Bytes> {
+        None
+    }
+}
+
+#[test]
+fn redrive_by_attributes_waits_for_the_key_of_a_message() {
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
+    let target = test.create("target", Attributes::default());
+    let wanted = with_attributes("wanted", vec![attribute("tenant", b"acme")]);
+    test.send_messages(queue, vec![with_attributes("plain", Vec::new()), wanted]);
+
+    let attributes = vec![Header { name: "tenant".into(), value: "acme".into() }];
+    let filter = RedriveFilter { attributes, ..RedriveFilter::default() };
+    let options = RedriveOptions { to: Some(address("target")), filter, ..Default::default() };
+    test.run_topic(TopicCommand::Redrive { queue, options });
+
+    for _ in 0..3 {
+        let mut turns = TeamTurns::default();
+        let tick =
+            test.machine().next_tick(&test.store, test.now, &mut turns, |_| "", &WithoutKeys);
+        if let Some(tick) = tick.expect("rows can be read") {
+            test.run(&tick);
+        }
+        test.advance_ms(1_000);
+    }
+    assert_eq!(test.counts(target), (0, 0, 0));
+
+    test.tick();
+    assert_eq!(test.counts(target), (1, 0, 0));
 }
