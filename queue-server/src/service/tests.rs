@@ -37,6 +37,34 @@ impl TestNode {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_message_whose_data_key_is_missing_is_not_reported_as_absent() {
+    use tercet_queue_core::{Command, Reply};
+
+    let node = TestNode::start().await;
+    let queue = || "q".to_owned();
+    node.create("q", QueueAttributes::default()).await;
+    let shard = node.run(LocateRequest { queue: queue(), ..Default::default() }).await.shard;
+    let shard = node.service.node().shard(tercet_machine::ShardId(shard)).expect("it is open");
+    let queue_id = shard.with_machine(|machine| machine.queue_id("q")).expect("it is readable");
+
+    // The service does not seal this body, so its first bytes name a key that the node lacks.
+    let message = tercet_queue_core::NewMessage { body: vec![7; 64].into(), ..Default::default() };
+    let send = Command::Send { queue: queue_id.expect("it exists"), messages: vec![message] };
+    let sent = shard.propose(tercet_machine::RequestId::NONE, &send).await.expect("it is applied");
+    let Reply::Sent { ids, .. } = sent.reply else { panic!("the send was refused") };
+
+    let caller = Caller::keyless("test", Origin::LOCAL);
+    let by_text = MessageFilter { body_contains: "x".into(), ..Default::default() };
+    for filter in [None, Some(by_text)] {
+        let state = MessageState::Visible.into();
+        let search = SearchRequest { queue: queue(), state, filter, ..Default::default() };
+        assert!(node.service.call(&caller, search).await.is_err());
+    }
+    let explain = ExplainRequest { queue: queue(), id: ids[0].0 };
+    assert!(node.service.call(&caller, explain).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn repeats_with_a_key_get_the_first_reply() {
     let node = TestNode::start().await;
     for (name, group) in [("jobs.fifo", "g"), ("standard", "")] {

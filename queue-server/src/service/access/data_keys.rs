@@ -302,6 +302,11 @@ impl OpenedRows<'_> {
         self.lacks_key.load(Ordering::Relaxed)
     }
 
+    /// Errors: `NotApplied` if [`Self::lacks_key`], so that such a message is not reported as absent.
+    pub(crate) fn check_keys(&self) -> ServiceResult<()> {
+        if self.lacks_key() { Err(ServiceError::not_applied(NO_DATA_KEY)) } else { Ok(()) }
+    }
+
     fn open(&self, sealed: &[u8]) -> Option<Bytes> {
         let opened = self.keys.open(sealed);
         if opened.is_some() {

@@ -87,6 +87,7 @@ pub(in crate::service) async fn peek(
 }
 
 /// Returns one page of the messages that match a filter. Refuses: `ValueMissing`, `BadPage`.
+/// Errors: `NotApplied` while this node lacks the data key of a message.
 pub(in crate::service) async fn search_in(
     leader: ShardLeader<'_>,
     call: SearchRequest,
@@ -117,7 +118,12 @@ pub(in crate::service) async fn search_in(
         tokio::task::yield_now().await;
         (candidates, has_more) = flatten(shard.read_stale(|view| scan_step(view, &candidates)))?;
     }
-    let page = shard.read_bodies(|rows| candidates.search(&keys.opened(rows), &filter, limit))?;
+    let page = shard.read_bodies(|rows| -> ServiceResult<_> {
+        let rows = keys.opened(rows);
+        let page = candidates.search(&rows, &filter, limit)?;
+        rows.check_keys()?;
+        Ok(page)
+    })?;
 
     let waits =
         shard.read_stale(|view| view.machine.waits(view.rows, queue, peek_state, &page.messages));
@@ -125,17 +131,19 @@ pub(in crate::service) async fn search_in(
     let texts = wait_texts(leader, queue);
     let place = MessagePlace { queue: &call.queue, state };
 
-    let reply = shard.read_bodies(|rows| -> Result<SearchReply, StoreFailure> {
+    shard.read_bodies(|rows| -> ServiceResult<SearchReply> {
+        let rows = keys.opened(rows);
         let mut messages = Vec::with_capacity(page.messages.len());
         for (peeked, wait) in page.messages.into_iter().zip(waits) {
-            if let Some(body) = keys.opened(rows).body(peeked.message.id.body())? {
+            if let Some(body) = rows.body(peeked.message.id.body())? {
                 messages.push(convert::peeked_message(peeked, place, texts, wait, body));
             }
         }
+        rows.check_keys()?;
+
         let next = page.next.map_or_else(Bytes::new, |cursor| cursor.to_bytes());
         Ok(SearchReply { messages, next })
-    });
-    Ok(reply?)
+    })
 }
 
 /// Reports the state and the events of one message.
@@ -157,7 +165,7 @@ fn explain(
     queue: QueueId,
     id: MessageId,
     cluster_id: u64,
-) -> Result<ExplainReply, StoreFailure> {
+) -> ServiceResult<ExplainReply> {
     let explained = view.machine.find_message(view.rows, id)?;
     let trace = view.machine.message_trace(view.rows, id)?;
     let complete = trace.is_complete;
@@ -167,9 +175,10 @@ fn explain(
         return Ok(ExplainReply { complete, ..ExplainReply::default() });
     }
 
+    let rows = service.node().data_keys.opened(view.rows);
     let mut message = None;
     if let Some(found) = explained.found
-        && let Some(body) = service.node().data_keys.opened(view.rows).body(id.body())?
+        && let Some(body) = rows.body(id.body())?
     {
         let name = view.machine.status(found.queue).map(|status| status.name).unwrap_or_default();
         let place = MessagePlace { queue: &name, state: convert::wire_state(found.state) };
@@ -180,6 +189,7 @@ fn explain(
         let texts = WaitTexts { cluster_id, has_consumers: consumers > 0 };
         message = Some(convert::peeked_message(found.message, place, texts, wait, body));
     }
+    rows.check_keys()?;
 
     let events = trace.events.iter().map(|event| convert::event(view.machine, event));
     Ok(ExplainReply { message, events: events.collect(), complete })
