@@ -57,7 +57,7 @@ tercet_machine::refusals! {
     TooManyTopics = 53, "the maximum number of topics is reached";
     TopicHasSubscriptions = 54, "the topic has subscriptions: delete them first";
     SubscriptionMissing = 55, "the subscription does not exist";
-    SubscriptionExists = 56, "a subscription with this name already exists";
+    SubscriptionExists = 56, "the topic already has a subscription with this name, or an SNS subscription to this endpoint";
     TagsOutOfRange = 57, "there are too many tags, or one is empty or too long";
     BindingKeysOutOfRange = 58, "there are too many binding keys, or one is empty, too long or has too many dots";
     RoutingKeyOutOfRange = 59, "the routing key is too long or has too many dots";
