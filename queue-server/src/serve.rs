@@ -36,7 +36,7 @@ use crate::restore::restore;
 use crate::service::metrics::samples::sample_queues;
 use crate::service::{
     ClusterKeys, DataKeyKeeper, ForwardedCalls, KeyFileError, KeyRing, QueueService, QuotaMonitor,
-    WrongClusterKey, log_problems, read_operator_key, run_schedules,
+    WrongClusterKey, log_problems, read_operator_key, repair_tls_policies, run_schedules,
 };
 use crate::tls_listeners::TlsListeners;
 
@@ -360,6 +360,7 @@ fn start_maintenance(service: &QueueService, config: &Config) {
         let probes = service.node().address_probes.clone();
         tercet_runtime::spawn(probes.run(config.public_addresses(), config.data.clone()));
         tercet_runtime::spawn(log_problems(service.clone()));
+        tercet_runtime::spawn(repair_tls_policies(service.clone()));
     }
 
     let replace_after = match config.replace_after_s {

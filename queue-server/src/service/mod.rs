@@ -103,6 +103,7 @@ pub(crate) use self::queues::admin::{
 };
 pub(crate) use self::queues::lists::dead_letter_sources;
 pub(crate) use self::queues::name_matching::{check_topic_exists, choose_spelling, match_name};
+pub(crate) use self::queues::transport_policy::repair_tls_policies;
 pub(crate) use self::state::QueueService;
 pub(crate) use self::test_server::{advance_clock, reset};
 pub(crate) use self::topics::admin::topic_size_limit;

@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser as _;
+use futures::FutureExt as _;
 use tempfile::TempDir;
 use tercet_replica::RaftNode;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::QueueService;
 use crate::config::Config;
 use crate::node::Node;
-use crate::serve::replica_config;
+use crate::serve::{DevHooks, Listeners, RunError, replica_config, serve};
 use crate::service::LOCAL_CLUSTER_KEY;
 use crate::tls_listeners::TlsListeners;
 
@@ -33,7 +35,8 @@ impl TestNode {
         Self::starting_with_shards(1)
     }
 
-    fn starting_with_shards(shards: u32) -> (Self, Config) {
+    /// The configuration of a node with a new folder.
+    fn new_config() -> Config {
         let data = tempfile::tempdir().expect("a temporary folder can be made");
         let folder = data.path().display().to_string();
         DATA_DIRS.with_borrow_mut(|dirs| dirs.push(data));
@@ -43,7 +46,11 @@ impl TestNode {
             .map(|(flag, port)| format!("{flag}=127.0.0.1:{port}"));
         let args = flags.into_iter().chain(addresses.iter().map(String::as_str));
         let config = Config::try_parse_from(std::iter::once("queue-server").chain(args));
-        let mut config = config.expect("the flags are valid");
+        config.expect("the flags are valid")
+    }
+
+    fn starting_with_shards(shards: u32) -> (Self, Config) {
+        let mut config = Self::new_config();
         config.shards = shards;
 
         let listeners = Arc::new(TlsListeners::new(&config).expect("there are no certificates"));
@@ -72,11 +79,42 @@ impl TestNode {
         node.open_shards(&config).await.expect("the shards open");
         tercet_runtime::spawn(super::DataKeyKeeper::new(Arc::clone(node), &config.data).run());
 
+        test_node.wait_until_ready().await;
+        test_node
+    }
+
+    /// As [`Self::start`], but the node is started as the program does it, with its periodic work.
+    pub(crate) async fn start_with_maintenance() -> Self {
+        let config = Self::new_config();
+        let listen = || tercet_net::listen(([127, 0, 0, 1], 0).into()).expect("a port is free");
+        let listeners = Listeners { grpc: listen(), public_grpc: None, http: listen(), tcp: None };
+
+        let (opened, service) = oneshot::channel();
+        let run_forever = move |service: QueueService| {
+            let _ = opened.send(service);
+            std::future::pending::<Result<(), RunError>>().boxed_local()
+        };
+        let served = serve(config.clone(), listeners, DevHooks::default(), Box::new(run_forever));
+        let mut served = Box::pin(served);
+
+        // The node's tasks are spawned, so they keep running when `served` is dropped.
+        let started = async {
+            let test_node = Self { service: service.await.expect("the shards open"), config };
+            test_node.wait_until_ready().await;
+            test_node
+        };
+        tokio::select! {
+            ended = &mut served => panic!("the node has ended: {ended:?}"),
+            test_node = started => test_node,
+        }
+    }
+
+    async fn wait_until_ready(&self) {
+        let node = self.service.node();
         let until = Instant::now() + Duration::from_secs(20);
         while !node.not_ready_reasons().is_empty() {
             assert!(Instant::now() < until, "{:?}", node.not_ready_reasons());
             sleep(Duration::from_millis(10)).await;
         }
-        test_node
     }
 }

@@ -601,6 +601,39 @@ async fn a_change_that_reaches_the_old_shard_of_a_queue_keeps_its_demand_for_tls
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_demand_for_tls_that_the_directory_has_lost_is_restored() {
+    const POLICY: &str = r#"{"Statement": {"Effect": "Deny", "Principal": "*", "Action": "*",
+        "Condition": {"Bool": {"aws:SecureTransport": "false"}}}}"#;
+    let node = TestNode::start_with_maintenance().await;
+    let metadata = [("sqs:Policy".to_owned(), POLICY.to_owned())].into();
+    node.create("q", QueueAttributes { metadata, ..Default::default() }).await;
+    let metadata = [("sns:Policy".to_owned(), POLICY.to_owned())].into();
+    let attributes = Some(TopicAttributes { metadata, ..Default::default() });
+    node.run(CreateTopicRequest { topic: "t".to_owned(), attributes, ..Default::default() }).await;
+
+    // A recovered directory learns the names again without their denials.
+    let names = [(NameKind::Queue, "q"), (NameKind::Topic, "t")];
+    for (kind, name) in names {
+        let name = name.to_owned();
+        let forget =
+            tercet_queue_directory::DirectoryCommand::RequireTls { kind, name, permissions: 0 };
+        node.service.router().propose(forget).await.expect("the directory has a leader");
+    }
+
+    let demanded = service::Denials::of(POLICY).without_tls;
+    assert_ne!(demanded, 0);
+    let directory = node.service.router().directory().expect("the node has started");
+    let restored = async {
+        for (kind, name) in names {
+            while directory.with_machine(|it| it.needs_tls(kind, name)) != Ok(demanded) {
+                sleep(Duration::from_millis(10)).await;
+            }
+        }
+    };
+    timeout(Duration::from_secs(30), restored).await.expect("the directory demands TLS again");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_invalid_queue_or_topic_takes_no_name() {
     let (node, caller) = (TestNode::start().await, Caller::keyless("test", Origin::LOCAL));
     let attributes = Some(QueueAttributes { retention_s: Some(1), ..Default::default() });

@@ -3,9 +3,17 @@
 //!
 //! Invariant: the directory is never less strict than the stored policy. So a new denial is written to the
 //! directory before the change, and a denial that ends is removed from it afterwards.
+//!
+//! A recovery or a restore can break the invariant, because the directory and a shard then continue
+//! from different moments. So the leader of each shard also looks for missing denials periodically.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tercet_queue_core::{NameKind, QueueMachine};
 use tercet_queue_directory::DirectoryCommand;
+use tokio::task::yield_now;
+use tokio::time::sleep;
 
 use crate::config::Protection;
 use crate::service::access::resource_policy::{Denials, policy_key};
@@ -13,6 +21,9 @@ use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::parts::router::DIRECTORY_TIMEOUT;
 use crate::service::state::QueueService;
+
+/// How often a leader compares the policies of its shard with the directory.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs `change`, which creates, changes or deletes a queue or topic, and updates the directory to
 /// match. `denied` is what the new policy denies; see [`denied_by`].
@@ -57,6 +68,71 @@ pub(in crate::service) async fn keeping_tls_policy<T>(
         }
     }
     result
+}
+
+/// Copies the denials that the directory lacks from the shards that this node leads. It never ends.
+pub(crate) async fn repair_tls_policies(service: QueueService) {
+    loop {
+        sleep(REPAIR_INTERVAL).await;
+
+        for shard in service.node().shards() {
+            if !shard.is_leader() {
+                continue;
+            }
+
+            let leader = ShardLeader { service: &service, shard: &shard };
+            if let Err(error) = copy_missing_denials(leader).await {
+                tracing::warn!(
+                    shard = shard.id().0,
+                    %error,
+                    "cannot make sure that the directory knows which policies demand TLS; will retry"
+                );
+            }
+        }
+    }
+}
+
+/// Leaves a directory alone that is stricter than a policy, because a change with an unknown
+/// outcome may still be applied.
+async fn copy_missing_denials(leader: ShardLeader<'_>) -> ServiceResult<()> {
+    for (kind, name) in leader.shard.with_machine(names_with_policy)? {
+        if is_denial_missing(leader, kind, &name)? {
+            let _changing = leader.service.name_locks().of(&name).lock().await;
+            Box::pin(copy_to_directory(leader, kind, &name)).await?;
+        }
+
+        // Parsing thousands of policies at once would delay other calls on this thread.
+        yield_now().await;
+    }
+    Ok(())
+}
+
+/// The queues and topics of a shard that have a policy.
+fn names_with_policy(machine: &QueueMachine) -> Vec<(NameKind, String)> {
+    let queues = machine.queue_names().map(|(_, name)| (NameKind::Queue, name));
+    let topics = machine.topic_names().map(|(_, name)| (NameKind::Topic, name));
+
+    let mut names = Vec::new();
+    for (kind, name) in queues.chain(topics) {
+        if metadata_in(machine, kind, name).is_some_and(|it| it.contains_key(policy_key(kind))) {
+            names.push((kind, name.to_owned()));
+        }
+    }
+    names
+}
+
+/// Whether the stored policy denies something that the local directory allows.
+fn is_denial_missing(leader: ShardLeader<'_>, kind: NameKind, name: &str) -> ServiceResult<bool> {
+    let router = leader.service.router();
+    let stored = leader.shard.with_machine(|machine| denied_in(machine, kind, name))?;
+    let listed = router.directory()?.with_machine(|machine| machine.needs_tls(kind, name))?;
+    if stored.unwrap_or(0) & !listed == 0 {
+        return Ok(false);
+    }
+
+    // After a recovery, two shards may have this name. Only the one that gets the calls counts.
+    let route = router.resolve_locally(kind, name)?;
+    Ok(route.is_some_and(|route| route.shard.id() == leader.shard.id()))
 }
 
 /// Makes the directory demand exactly what the stored policy does. Does nothing if the queue or
@@ -124,11 +200,18 @@ pub(in crate::service) fn denied_by<'a>(
 /// What the stored policy of a queue or topic denies without TLS, as a bit set. Returns `None` if
 /// the queue or topic is not in this shard.
 fn denied_in(machine: &QueueMachine, kind: NameKind, name: &str) -> Option<u8> {
+    let policy = metadata_in(machine, kind, name)?.get(policy_key(kind));
+    Some(policy.map_or(0, |policy| Denials::of(policy).without_tls))
+}
+
+fn metadata_in<'a>(
+    machine: &'a QueueMachine,
+    kind: NameKind,
+    name: &str,
+) -> Option<&'a BTreeMap<String, String>> {
     let metadata = match kind {
         NameKind::Queue => &machine.attributes(machine.queue_id(name)?)?.metadata,
         NameKind::Topic => &machine.topic_attributes(machine.topic_id(name)?)?.metadata,
     };
-
-    let policy = metadata.entries().get(policy_key(kind));
-    Some(policy.map_or(0, |policy| Denials::of(policy).without_tls))
+    Some(metadata.entries())
 }
