@@ -307,6 +307,34 @@ async fn metadata_is_compared_before_a_change_and_earlier_redrives_are_listed() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_dry_run_is_refused_as_its_change_is() {
+    let node = TestNode::start().await;
+    let caller = Caller::keyless("test", Origin::LOCAL);
+    node.create("q", QueueAttributes::default()).await;
+
+    let empty = SetQueueAttributesRequest { queue: "q".to_owned(), ..Default::default() };
+    let expected_metadata = [("key".to_owned(), "value".to_owned())].into();
+    let unexpected = SetQueueAttributesRequest { expected_metadata, ..empty.clone() };
+    let overrides = vec![Override {
+        name: "retention".to_owned(),
+        value: "1h".to_owned(),
+        duration_s: 60,
+        ..Default::default()
+    }];
+    let dropping = SetQueueAttributesRequest { overrides, ..empty };
+
+    for (change, refusal) in
+        [(unexpected, Refusal::MetadataChanged), (dropping, Refusal::OverrideDropsMessages)]
+    {
+        for dry_run in [false, true] {
+            let call = SetQueueAttributesRequest { dry_run, ..change.clone() };
+            let reply = node.service.call(&caller, call).await;
+            assert_eq!(reply, Err(refusal.into()), "dry run: {dry_run}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_name_matches_the_exact_queue_or_the_only_one_in_another_case() {
     let node = TestNode::start().await;
     for name in ["orders", "Orders", "Mails", "mails", "other"] {

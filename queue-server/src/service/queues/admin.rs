@@ -381,7 +381,8 @@ pub(in crate::service) async fn set_queue_in(
     Ok(SetQueueAttributesReply { attributes, would_delete: String::new() })
 }
 
-/// The reply to a dry run. Refuses attributes that are out of range.
+/// The reply to a dry run. Refuses attributes that are out of range, and with
+/// `OverrideDropsMessages` and `MetadataChanged`, in the same order as the change itself.
 async fn preview_change(
     leader: ShardLeader<'_>,
     name: &str,
@@ -392,9 +393,18 @@ async fn preview_change(
         return Err(leader.missing_queue_error(name, RequestId::NONE).await);
     };
 
+    let declared_s = changes.retention_s.unwrap_or(status.attributes.retention_s);
+    if changes.overrides.iter().any(|it| it.could_drop_messages(declared_s)) {
+        return Err(Refusal::OverrideDropsMessages.into());
+    }
+
+    let is_metadata_as_expected = status.attributes.metadata.matches(&changes.expected_metadata);
     let new = status.attributes.changed(changes);
     new.check()?;
     new.check_policies()?;
+    if !is_metadata_as_expected {
+        return Err(Refusal::MetadataChanged.into());
+    }
 
     // During a migration some messages are still in another shard, so the loss cannot be counted.
     if status.counts.arriving > 0 && new.deletes_sooner_than(&status.attributes) {
