@@ -402,7 +402,7 @@ pub(in crate::service) async fn activate_shard(
     let waiting = waiting.map_err(ServiceError::not_applied)?;
 
     if !call.dry_run {
-        service.node().replica().activate(shard).await.map_err(ServiceError::unknown)?;
+        service.node().replica().activate(shard).await?;
     }
     Ok(ReleaseShardReply { waiting })
 }
