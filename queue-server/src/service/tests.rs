@@ -200,6 +200,29 @@ async fn a_batch_with_an_invalid_control_is_refused_with_the_number_of_that_mess
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_batch_with_a_body_that_is_too_large_is_refused_with_the_number_of_that_message() {
+    let node = TestNode::start().await;
+    let caller = Caller::keyless("test", Origin::LOCAL);
+    node.create("q", QueueAttributes::default()).await;
+    node.run(CreateTopicRequest { topic: "t".to_owned(), ..Default::default() }).await;
+    let body = vec![b'x'; tercet_queue_core::limits::MAX_MESSAGE_BYTES_UPPER_BOUND as usize + 1];
+
+    let mut send = send_request(3, None);
+    send.messages[1].body = body.clone().into();
+    let mut messages = vec![NewPublication { body: "x".into(), ..Default::default() }; 3];
+    messages[1].body = body.into();
+    let publish = PublishRequest { topic: "t".to_owned(), messages, ..Default::default() };
+
+    for error in [
+        node.service.call(&caller, send).await.expect_err("the send is refused"),
+        node.service.call(&caller, publish).await.expect_err("the publish is refused"),
+    ] {
+        assert!(error.is_refusal(Refusal::BodyTooLarge), "{error}");
+        assert!(error.to_string().starts_with("message 2 of 3: "), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_page_of_large_messages_fits_into_a_reply() {
     let node = TestNode::start().await;
     let attributes = QueueAttributes { max_message_bytes: Some(1 << 20), ..Default::default() };

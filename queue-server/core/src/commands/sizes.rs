@@ -79,6 +79,22 @@ impl Command {
         }
     }
 
+    /// Finds the first message of a send or publish that has caused this `refusal` of
+    /// [`Self::check_sizes`]. Returns its index and the number of messages, or `None` if the
+    /// refusal is about the command as a whole.
+    #[must_use]
+    pub fn find_refused_message(&self, refusal: Refusal) -> Option<(usize, usize)> {
+        match self {
+            Self::Send { messages, .. } | Self::SendWithKey { messages, .. } => {
+                find_refused(messages, check_message, refusal)
+            }
+            Self::Topic(TopicCommand::Publish { messages, .. }) => {
+                find_refused(messages, check_publication, refusal)
+            }
+            _ => None,
+        }
+    }
+
     /// [`Self::check_sizes`] for the topic command that this command wraps.
     fn check_topic_sizes(&self, command: &TopicCommand) -> Result<(), Refusal> {
         match command {
@@ -204,6 +220,17 @@ fn check_batch<M>(
         return Err(Refusal::SendTooLarge);
     }
     Ok(())
+}
+
+/// See [`Command::find_refused_message`].
+fn find_refused<M>(
+    messages: &[M],
+    check: impl Fn(&M) -> Result<(), Refusal>,
+    refusal: Refusal,
+) -> Option<(usize, usize)> {
+    check_count(messages.len()).ok()?;
+    let index = messages.iter().position(|message| check(message) == Err(refusal))?;
+    Some((index, messages.len()))
 }
 
 fn check_content(

@@ -323,7 +323,7 @@ pub(super) fn parse_token<'a>(token: &'a Text, name: &str) -> SqsResult<Option<&
 }
 
 fn is_too_large(error: &ServiceError) -> bool {
-    *error == Refusal::BodyTooLarge.into()
+    error.is_refusal(Refusal::BodyTooLarge)
 }
 
 pub(super) fn too_long(max_bytes: u32) -> SqsError {

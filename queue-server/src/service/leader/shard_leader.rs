@@ -85,7 +85,7 @@ impl ShardLeader<'_> {
 
     /// Encrypts the bodies of a command.
     async fn seal(self, command: Command) -> ServiceResult<Command> {
-        command.check_sizes()?;
+        check_sizes(&command)?;
         let sealer = self.service.node().data_keys.sealer().await?;
         Ok(command.sealed(|body| sealer.seal(body)))
     }
@@ -195,6 +195,17 @@ impl ShardLeader<'_> {
             Ok(route) => moved_to(route.shard.id(), request != RequestId::NONE),
             Err(error) => error,
         }
+    }
+}
+
+/// As [`Command::check_sizes`]. If one message of a batch is at fault, the refusal names it.
+pub(in crate::service) fn check_sizes(command: &Command) -> ServiceResult<()> {
+    let Err(refusal) = command.check_sizes() else { return Ok(()) };
+
+    let error = ServiceError::from(refusal);
+    match command.find_refused_message(refusal) {
+        Some((index, count)) => Err(error.for_message(index, count)),
+        None => Err(error),
     }
 }
 

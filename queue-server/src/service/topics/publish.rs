@@ -14,7 +14,7 @@ use tercet_replica::Applied;
 use crate::service::convert;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::confirm_missing;
-use crate::service::leader::shard_leader::{ShardLeader, request_id};
+use crate::service::leader::shard_leader::{ShardLeader, check_sizes, request_id};
 use crate::service::messages::notifications::{
     PublishedMessage, fits_into_notification, sign_ahead,
 };
@@ -169,7 +169,7 @@ async fn match_and_propose(
 ) -> ServiceResult<Applied<Reply>> {
     let ShardLeader { service, shard } = leader;
     let quotas = &service.node().quotas;
-    command.check_sizes()?;
+    check_sizes(command)?;
 
     // A retry gets the reply of its first attempt, whatever the quotas and the filters say now.
     if !shard.is_new(request) {

@@ -103,7 +103,9 @@ impl SqsCall<'_> {
             Ok(PublishReply { message_ids, sequences, .. }) => {
                 Ok(stored_messages(message_ids, &sequences))
             }
-            Err(error) if error == Refusal::BodyTooLarge.into() => Err(invalid("Message too long")),
+            Err(error) if error.is_refusal(Refusal::BodyTooLarge) => {
+                Err(invalid("Message too long"))
+            }
             Err(error) if error == Refusal::DedupIdMissing.into() => Err(invalid(
                 "The topic should either have ContentBasedDeduplication enabled or \
                  MessageDeduplicationId provided explicitly",
