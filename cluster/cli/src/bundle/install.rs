@@ -311,7 +311,7 @@ impl NodeInstallation {
     /// as "restarted".
     async fn run(&self, is_forced: bool) -> Result<&'static str, Error> {
         let Server { unit, folder, .. } = *self.server;
-        let is_running = is_active(unit);
+        let is_running = is_active(unit)?;
         let must_start = !is_running || self.is_outdated;
         if is_running && must_start && !is_forced {
             self.wait_until_it_can_stop()?;
@@ -320,7 +320,9 @@ impl NodeInstallation {
         create_public_folder(folder)?;
         let former = read_files(folder)?;
         match self.apply(must_start).await {
-            Err(error @ Error::NotReady { .. }) if is_running && !is_active(unit) => {
+            Err(error @ Error::NotReady { .. })
+                if is_running && matches!(is_active(unit), Ok(false)) =>
+            {
                 self.go_back_to(&former)?;
                 return Err(Error::Other(format!(
                     "{error}\nnode {} starts again with its former files",
@@ -412,7 +414,7 @@ impl NodeInstallation {
             let Err(error) = connection::probe(&self.address, Path::new(folder)).await else {
                 return Ok(());
             };
-            if !is_active(unit) {
+            if !is_active(unit).map_err(Error::after("the files are installed"))? {
                 return Err(self.not_ready("has stopped".to_owned()));
             }
             // A restore takes as long as the backup needs.
@@ -576,9 +578,11 @@ fn create_public_folder(folder: &str) -> Result<(), Error> {
     fs::set_permissions(folder, Permissions::from_mode(0o755)).map_err(Error::on(folder))
 }
 
-/// Whether a service runs. One that waits for its next start after a failure does not.
-fn is_active(unit: &str) -> bool {
-    run("systemctl", &["is-active", unit]).is_ok()
+/// Whether a service runs. One that waits for its next start after a failure does not. Fails if
+/// systemd does not answer, which `systemctl is-active` would not tell from a stopped service.
+fn is_active(unit: &str) -> Result<bool, Error> {
+    let state = run("systemctl", &["show", "--value", "--property=ActiveState", unit])?;
+    Ok(matches!(state.trim(), "active" | "reloading" | "refreshing"))
 }
 
 /// The text files in a folder. Fails if one cannot be read, because the return to the former files
@@ -652,5 +656,26 @@ mod tests {
             assert!(Installed::read(&server, &wanted).is_err(), "{name}");
             assert!(read_files(folder).is_err(), "{name}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_node_whose_state_is_unknown_is_left_as_it_is() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let folder: &'static str = directory.path().display().to_string().leak();
+        // Every call of `systemctl` fails with this unit.
+        let server = Server { folder, unit: "--no-such-option", ..QUEUE };
+        let node = NodeInstallation {
+            server: Box::leak(Box::new(server)),
+            name: "1".to_owned(),
+            address: "127.0.0.1:1".to_owned(),
+            user_id: rustix::process::geteuid().as_raw(),
+            settings: Table::new(),
+            files: Files::new(),
+            is_outdated: true,
+            changes: Vec::new(),
+        };
+
+        assert!(Box::pin(node.run(false)).await.is_err());
+        assert_eq!(fs::read_dir(folder).expect("the folder is read").count(), 0);
     }
 }
