@@ -440,7 +440,8 @@ impl NodeInstallation {
 }
 
 impl Installed {
-    /// Reads the settings, and the files with the names of `wanted`.
+    /// Reads the settings, and the files with the names of `wanted`. Fails if one cannot be read,
+    /// or if the host has data and its settings are damaged.
     fn read(server: &Server, wanted: &Files) -> Result<Self, Error> {
         let mut files = Files::new();
         for name in wanted.keys().map(String::as_str).chain([SETTINGS_FILE, RESTART_MARKER]) {
@@ -457,8 +458,16 @@ impl Installed {
             }
         }
 
-        let settings = files.remove(SETTINGS_FILE).and_then(|text| text.parse().ok());
         let has_data = contains_data(Path::new(server.data))?;
+        let settings = files.remove(SETTINGS_FILE).unwrap_or_default().parse::<Table>();
+        if has_data && settings.is_err() {
+            return Err(Error::Other(format!(
+                "{} is damaged, so it is not known which node's data is in {}. Nothing was \
+                 changed. If this bundle is for that node, delete the file, and repeat this command",
+                server.path(SETTINGS_FILE),
+                server.data
+            )));
+        }
         Ok(Self { settings: settings.unwrap_or_default(), files, has_data })
     }
 
@@ -677,5 +686,18 @@ mod tests {
 
         assert!(Box::pin(node.run(false)).await.is_err());
         assert_eq!(fs::read_dir(folder).expect("the folder is read").count(), 0);
+    }
+
+    #[test]
+    fn damaged_settings_are_replaced_only_on_a_host_without_data() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let folder: &'static str = directory.path().display().to_string().leak();
+        let data: &'static str = format!("{folder}/data").leak();
+        let server = Server { folder, data, ..QUEUE };
+        fs::write(server.path(SETTINGS_FILE), "node = 2\n[").expect("the file is written");
+        assert!(Installed::read(&server, &Files::new()).is_ok());
+
+        fs::create_dir_all(format!("{data}/log")).expect("the folder is created");
+        assert!(Installed::read(&server, &Files::new()).is_err());
     }
 }
