@@ -90,6 +90,31 @@ fn a_change_names_its_cluster_and_spares_a_protected_one() {
 }
 
 #[test]
+fn a_refused_step_to_a_new_authority_changes_nothing() {
+    let home = temp_dir();
+    assert!(run_in(home.path(), "cluster init --hosts a,b,c --out prod", &[]).0);
+    let settings = home.path().join("prod/settings.toml");
+    let trusted = home.path().join("prod/secrets/ca/ca.crt");
+
+    for step in ["trust", "sign", "finish"] {
+        let line = format!("cluster bundle prod --new-authority {step}");
+        let before = std::fs::read_to_string(&trusted).expect("read the authority");
+        std::fs::write(&settings, "queue.node = 7").expect("write the settings");
+        let (_, text) = run_in(home.path(), &line, &[]);
+        assert!(text.contains("node cannot be set"), "{step}: {text}");
+        assert_eq!(
+            std::fs::read_to_string(&trusted).expect("read the authority"),
+            before,
+            "{step}"
+        );
+
+        std::fs::write(&settings, "").expect("write the settings");
+        let (has_succeeded, text) = run_in(home.path(), &line, &[]);
+        assert!(has_succeeded, "{step}: {text}");
+    }
+}
+
+#[test]
 fn a_new_cluster_does_not_take_over_the_context_of_one_whose_folder_has_moved() {
     let home = temp_dir();
     let (_, text) = run_in(home.path(), "cluster init --hosts a,b,c --out prod", &[]);

@@ -22,6 +22,7 @@ use crate::cert::AUTHORITY_DAYS;
 use crate::cert::authority::{
     Authority, CERTIFICATE_DAYS, CertificateRequest, create_directory, replace_file,
 };
+use crate::cluster_dir::NodeKind;
 use crate::context::Contexts;
 use crate::error::Error;
 use crate::files::is_present;
@@ -134,18 +135,35 @@ impl Folder {
         replace_file(&self.secret(""), server.web_certificate_file, pem)
     }
 
-    /// Stores `hosts`, and writes all that follows from them. Nothing is changed if a setting is invalid,
-    /// or a secret is missing.
-    pub(super) fn write(&self, hosts: &Hosts) -> Result<Written, Error> {
+    /// Checks `hosts`, and reads the authority and the settings.
+    fn read_inputs(&self, hosts: &Hosts) -> Result<(Authority, Settings), Error> {
         hosts.check()?;
-        let contexts = Contexts::read()?;
-        contexts.check_free_for(&hosts.name, &hosts.grpc_addresses(), &self.operator())?;
+        Contexts::read()?.check_free_for(&hosts.name, &hosts.grpc_addresses(), &self.operator())?;
 
         let authority = Authority::open(&self.secret("ca"))?;
         let settings: Settings = read_toml(&self.path.join(SETTINGS_FILE))?;
         // Nothing stored depends on the operator's key pair, so deleting its file is the way to replace it.
         create_operator_key(&self.secret(render::OPERATOR_KEY_FILE))?;
+        Ok((authority, settings))
+    }
 
+    /// Fails if `write` would refuse the hosts, the settings or the secrets. It ignores the present
+    /// web certificate of the server `gets_certificate`.
+    pub(super) fn check(
+        &self,
+        hosts: &Hosts,
+        gets_certificate: Option<NodeKind>,
+    ) -> Result<(), Error> {
+        let (authority, settings) = self.read_inputs(hosts)?;
+        let secrets = self.secret("");
+        Renderer { hosts, settings: &settings, authority: &authority, secrets: &secrets }
+            .check(gets_certificate)
+    }
+
+    /// Stores `hosts`, and writes all that follows from them. Nothing is changed if a setting is invalid,
+    /// or a secret is missing.
+    pub(super) fn write(&self, hosts: &Hosts) -> Result<Written, Error> {
+        let (authority, settings) = self.read_inputs(hosts)?;
         let secrets = self.secret("");
         let renderer =
             Renderer { hosts, settings: &settings, authority: &authority, secrets: &secrets };
@@ -174,7 +192,7 @@ impl Folder {
         }
         self.write_operator(hosts, &authority)?;
 
-        let is_current_context = contexts.save(
+        let is_current_context = Contexts::read()?.save(
             &hosts.name,
             hosts.grpc_addresses(),
             &hosts.queue.endpoint,

@@ -202,12 +202,8 @@ pub(crate) fn update(options: &CommonOptions, update: &BundleOptions) -> Result<
         tier.endpoint.clone_from(endpoint);
     }
 
-    if let Some(file) = &update.certificate {
-        folder.set_certificate(server, &read_certificate(file, tier)?)?;
-    }
-    if let Some(step) = update.new_authority {
-        new_authority::take_step(&folder, step)?;
-    }
+    let certificate =
+        update.certificate.as_ref().map(|file| read_certificate(file, tier)).transpose()?;
 
     let mut change = if is_new_cluster {
         Change::restore()
@@ -221,6 +217,15 @@ pub(crate) fn update(options: &CommonOptions, update: &BundleOptions) -> Result<
                  --load-balancer and --endpoint"
             ));
         }
+    }
+
+    // A refused command must leave the secrets as they are.
+    folder.check(&hosts, certificate.is_some().then_some(server.kind))?;
+    if let Some(step) = update.new_authority {
+        new_authority::take_step(&folder, step)?;
+    }
+    if let Some(certificate) = certificate {
+        folder.set_certificate(server, &certificate)?;
     }
 
     let written = folder.write(&hosts)?;

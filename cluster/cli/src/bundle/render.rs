@@ -83,6 +83,22 @@ impl Renderer<'_> {
         Ok(bundles)
     }
 
+    /// Fails if `bundles` would. The load balancers of the server `gets_certificate` are skipped,
+    /// because their present certificate may be invalid.
+    pub(super) fn check(&self, gets_certificate: Option<NodeKind>) -> Result<(), Error> {
+        for (server, tier) in self.hosts.tiers() {
+            for node in &tier.nodes {
+                self.node(server, tier, node)?;
+            }
+            if gets_certificate != Some(server.kind) {
+                for host in &tier.load_balancers {
+                    self.load_balancer(server, tier, host)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn secret(&self, name: &str) -> Result<String, Error> {
         let path = self.secrets.join(name);
         std::fs::read_to_string(&path).map_err(Error::on(&path))
