@@ -14,7 +14,7 @@ pub use tercet_admin::NodeKind;
 
 use crate::connection::{self, CredentialFiles};
 use crate::error::Error;
-use crate::files::if_present;
+use crate::files::{if_present, is_present};
 
 /// The name of the cluster key's file, which is in the folder of the operator's key pair.
 pub(crate) const CLUSTER_KEY_FILE: &str = "cluster.key";
@@ -173,9 +173,10 @@ pub struct ClusterDir {
 }
 
 impl ClusterDir {
-    /// Whether a directory has a cluster.
+    /// Whether a directory has a cluster. One that cannot be read may have one, so it counts.
+    /// Otherwise a command that is meant for it would go to another cluster.
     pub(crate) fn has_cluster(path: &Path) -> bool {
-        path.join(FILE).exists()
+        path.is_dir() && !matches!(is_present(&path.join(FILE)), Ok(false))
     }
 
     /// Opens the directory of a cluster, and uses its credentials for all calls. Fails with
@@ -332,6 +333,16 @@ pub(crate) mod tests {
             "app": [{"node": "a1", "pid": 7, "grpc": "127.0.0.1:200", "http": "127.0.0.1:201"}],
         });
         assert_eq!(json, expected);
+    }
+
+    #[test]
+    fn a_cluster_that_cannot_be_read_is_not_taken_for_none() {
+        let path = tempfile::tempdir().expect("a temporary directory");
+        assert!(!ClusterDir::has_cluster(path.path()));
+
+        let file = path.path().join(FILE);
+        std::os::unix::fs::symlink(&file, &file).expect("a link to itself");
+        assert!(ClusterDir::has_cluster(path.path()));
     }
 
     #[test]
