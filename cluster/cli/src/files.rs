@@ -1,5 +1,6 @@
-//! Tells a missing file from one that cannot be examined.
+//! Tells a missing file from one that cannot be examined, and makes the name of a file durable.
 
+use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -21,4 +22,11 @@ pub(crate) fn is_present(path: &Path) -> Result<bool, Error> {
 /// Returns `path` if it exists. Fails as [`is_present`] does.
 pub(crate) fn if_present(path: PathBuf) -> Result<Option<PathBuf>, Error> {
     Ok(if is_present(&path)? { Some(path) } else { None })
+}
+
+/// Syncs the folder that contains `path`, so that a new or renamed file survives a loss of power.
+pub(crate) fn sync_parent(path: &Path) -> Result<(), Error> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let parent = parent.unwrap_or(Path::new("."));
+    File::open(parent).and_then(|folder| folder.sync_all()).map_err(Error::on(parent))
 }

@@ -18,6 +18,7 @@ use tonic::Status;
 
 use crate::connection;
 use crate::error::Error;
+use crate::files::sync_parent;
 use crate::flow::FlowsOption;
 use crate::leak;
 use crate::limits::{LIST_PAGE_SIZE, STATUS_POLL_INTERVAL};
@@ -420,6 +421,7 @@ pub(crate) fn create_private(file: &Path, text: &str) -> Result<bool, Error> {
         let _ = std::fs::remove_file(file);
         return Err(Error::on(file)(error));
     }
+    sync_parent(file)?;
     Ok(true)
 }
 

@@ -16,7 +16,7 @@ use tercet_net::{AUTHORITY_FILE, CERTIFICATE_FILE, CertName, KEY_FILE};
 use super::SECONDS_PER_DAY;
 use crate::cluster_dir::NodeKind;
 use crate::error::Error;
-use crate::files::is_present;
+use crate::files::{is_present, sync_parent};
 
 /// Default validity of a certificate.
 pub(crate) const CERTIFICATE_DAYS: u32 = 365;
@@ -180,7 +180,8 @@ fn install(directory: &Path, files: &[(&str, String)]) -> Result<(), Error> {
         for (name, text) in files {
             write_temporary(directory, name, text)?;
         }
-        return files.iter().try_for_each(|(name, _)| commit_temporary(directory, name));
+        files.iter().try_for_each(|(name, _)| commit_temporary(directory, name))?;
+        return sync_parent(&directory.join(CERTIFICATE_FILE));
     }
 
     let mut temporary = directory.as_os_str().to_owned();
@@ -191,13 +192,15 @@ fn install(directory: &Path, files: &[(&str, String)]) -> Result<(), Error> {
 
     create_directory(temporary)?;
     files.iter().try_for_each(|(name, text)| replace_file(temporary, name, text))?;
-    fs::rename(temporary, directory).map_err(Error::on(directory))
+    fs::rename(temporary, directory).map_err(Error::on(directory))?;
+    sync_parent(directory)
 }
 
-/// Replaces a file as a whole.
+/// Replaces a file as a whole, and durably.
 pub(crate) fn replace_file(directory: &Path, name: &str, text: &str) -> Result<(), Error> {
     write_temporary(directory, name, text)?;
-    commit_temporary(directory, name)
+    commit_temporary(directory, name)?;
+    sync_parent(&directory.join(name))
 }
 
 /// Writes a file under its name with the suffix `.new`.
