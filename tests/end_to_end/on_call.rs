@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tercet_client::{Client, ClientConfig, NewMessage};
+use tercet_client::{Client, ClientConfig, NewMessage, Schedule};
 use tercet_tests::local::{output_text, temp_dir};
 use tercet_wait::Wait;
 
@@ -353,6 +353,28 @@ fn all_messages_of_a_tenant_are_moved_or_deleted_by_one_command() {
     }
     assert_eq!(["work", "parked", "work.fifo"].map(visible), [300, 300, 600]);
     assert_eq!(operator.json("queue inspect work")["tenants"][0]["tenant"], "quiet");
+}
+
+#[tokio::test]
+async fn an_export_names_a_schedule_that_it_cannot_write() {
+    let operator = Operator::start(&["work"]);
+    let client =
+        Client::new(ClientConfig::new([operator.0.banner_field("grpc")])).expect("a client");
+    for (name, body) in [("plain", b'a'), ("binary", 0xff)] {
+        let schedule = Schedule {
+            name: name.to_owned(),
+            cron: "@daily".to_owned(),
+            body: vec![body].into(),
+            ..Schedule::default()
+        };
+        client.put_schedule("work", schedule).await.expect("create the schedule");
+    }
+
+    let output = operator.0.run(&["export"]);
+    let text = output_text(&output);
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    assert!(text.contains("schedule binary of queue work is left out"), "{text}");
+    assert!(text.contains("schedules.plain") && !text.contains("schedules.binary"), "{text}");
 }
 
 #[tokio::test]

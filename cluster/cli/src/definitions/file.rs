@@ -86,6 +86,9 @@ pub(super) struct ScheduleDefinition {
     /// By `NAME` or `NAME:TYPE`.
     attributes: BTreeMap<String, String>,
     group: String,
+    /// Whether the server's body or an attribute is not UTF-8. The texts above then differ from it.
+    #[serde(skip)]
+    pub(super) is_binary: bool,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -481,6 +484,7 @@ impl Default for ScheduleDefinition {
             body: String::new(),
             attributes: BTreeMap::new(),
             group: String::new(),
+            is_binary: false,
         }
     }
 }
@@ -489,6 +493,8 @@ impl ScheduleDefinition {
     /// The name and the definition of a schedule.
     pub(super) fn of(schedule: Schedule) -> (String, Self) {
         let Schedule { name, cron, time_zone, body, attributes, group } = schedule;
+        let is_binary = str::from_utf8(&body).is_err()
+            || attributes.iter().any(|attribute| str::from_utf8(&attribute.value).is_err());
         let body = String::from_utf8_lossy(&body).into_owned();
 
         let attributes =
@@ -500,11 +506,11 @@ impl ScheduleDefinition {
                 };
                 (key, String::from_utf8_lossy(&value).into_owned())
             });
-        (name, Self { cron, time_zone, body, attributes: attributes.collect(), group })
+        (name, Self { cron, time_zone, body, attributes: attributes.collect(), group, is_binary })
     }
 
     pub(super) fn schedule(&self, name: &str) -> Schedule {
-        let Self { cron, time_zone, body, attributes, group } = self.clone();
+        let Self { cron, time_zone, body, attributes, group, .. } = self.clone();
         let attributes =
             attributes.into_iter().map(|(name, value)| attribute(&name, value)).collect();
         Schedule { name: name.to_owned(), cron, time_zone, body: body.into(), attributes, group }

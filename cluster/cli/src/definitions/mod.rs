@@ -164,11 +164,11 @@ pub async fn init_dev_server(file: &Path, address: String) -> Result<(), Error> 
 }
 
 /// Runs `tercet export`. It omits the defaults, and subscriptions that are not confirmed.
-/// Returns `false` if it lacks a shard.
+/// Returns `false` if it lacks a shard, or a schedule that a file cannot hold.
 pub(crate) async fn export(options: &CommonOptions) -> Result<bool, Error> {
     let client = options.cluster.queue_client().await?;
     let leaderless = leaderless_shards(options).await?;
-    let (definitions, left_out) =
+    let (mut definitions, left_out) =
         read_server(&client, None, &leaderless).await.map_err(Error::call("export"))?;
 
     for (name, topic) in &definitions.topics {
@@ -176,6 +176,13 @@ pub(crate) async fn export(options: &CommonOptions) -> Result<bool, Error> {
             return Err(Error::Other(format!(
                 "the URLs of topic {name} are hidden; export with a key pair that may manage it"
             )));
+        }
+    }
+
+    let mut binary_schedules = Vec::new();
+    for (queue, definition) in &mut definitions.queues {
+        for (name, _) in definition.schedules.extract_if(.., |_, schedule| schedule.is_binary) {
+            binary_schedules.push(format!("schedule {name} of queue {queue}"));
         }
     }
 
@@ -195,7 +202,10 @@ pub(crate) async fn export(options: &CommonOptions) -> Result<bool, Error> {
     for name in &left_out {
         note(&format!("{name} is left out, because its shard has no leader"));
     }
-    Ok(left_out.is_empty())
+    for name in &binary_schedules {
+        note(&format!("{name} is left out, because its body or an attribute is not UTF-8"));
+    }
+    Ok(left_out.is_empty() && binary_schedules.is_empty())
 }
 
 /// The queue shards that have no leader with a majority.
