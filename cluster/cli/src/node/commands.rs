@@ -469,7 +469,12 @@ pub(super) async fn drain(options: &CommonOptions, node: &str) -> Result<bool, E
     let until = Instant::now() + CHANGE_TIMEOUT;
     loop {
         let views = members.statuses().await;
-        let shards = led_by(&views, node);
+        let Some(shards) = led_by(&views, node) else {
+            return Err(Error::Other(format!(
+                "node {node} is marked as drained, but no longer responds, so it may still lead \
+                 shards; see: tercet cluster status"
+            )));
+        };
         if shards.is_empty() {
             print_result(options.output, node, &format!("node {node} is drained"));
             return Ok(true);

@@ -275,11 +275,11 @@ impl<'a> Members<'a> {
     }
 }
 
-/// The shards that a node leads.
-pub(super) fn led_by(views: &[NodeView], node: &str) -> Vec<u32> {
-    let Some(view) = views.iter().find(|view| view.node == node) else { return Vec::new() };
-    let Ok(status) = &view.reply else { return Vec::new() };
+/// The shards that a node leads, or `None` if it has not responded.
+pub(super) fn led_by(views: &[NodeView], node: &str) -> Option<Vec<u32>> {
+    let view = views.iter().find(|view| view.node == node)?;
+    let status = view.reply.as_ref().ok()?;
 
     let led = status.shards.iter().filter(|replica| replica.role() == Role::Leader);
-    led.map(|replica| replica.shard).collect()
+    Some(led.map(|replica| replica.shard).collect())
 }
