@@ -164,11 +164,12 @@ pub(super) async fn remove(
     Ok(true)
 }
 
-/// Stops a removed node of a local cluster.
+/// Stops a removed node of a local cluster. Fails if the directory of that cluster cannot be read.
 pub(super) async fn stop_local(options: &CommonOptions, node: &str) -> Result<(), Error> {
     match options.cluster.local() {
         Ok(directory) => local::remove_node(&directory, node).await,
-        Err(_) => Ok(()),
+        Err(Error::NotLocal) => Ok(()),
+        Err(error) => Err(Error::after(&format!("node {node} is out of the cluster"))(error)),
     }
 }
 
@@ -525,5 +526,15 @@ mod tests {
                 "{to:?} {is_app}"
             );
         }
+    }
+
+    #[tokio::test]
+    async fn a_local_cluster_that_cannot_be_read_is_not_taken_for_a_remote_one() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        std::fs::write(directory.path().join("cluster.json"), "{").expect("the file is written");
+        let mut options = CommonOptions::default();
+        options.cluster.dir = Some(directory.path().to_owned());
+
+        assert!(stop_local(&options, "1").await.is_err());
     }
 }
