@@ -1,6 +1,6 @@
 //! What an operator does with `tercet` when messages are stuck, against `tercet dev`.
 
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -353,6 +353,27 @@ fn all_messages_of_a_tenant_are_moved_or_deleted_by_one_command() {
     }
     assert_eq!(["work", "parked", "work.fifo"].map(visible), [300, 300, 600]);
     assert_eq!(operator.json("queue inspect work")["tenants"][0]["tenant"], "quiet");
+}
+
+#[test]
+fn a_receive_fails_if_one_of_its_acks_is_refused() {
+    let operator = Operator::start(&["work"]);
+    // The bodies do not fit into a pipe, so the command cannot ack before the test has read them.
+    let body = "x".repeat(100_000);
+    operator.send(&format!("work {body} {body}"));
+    let mut receive = operator.0.command(&["queue", "receive", "work", "-n", "2", "--ack"]);
+    receive.args(["--raw", "--visibility-timeout=0s"]);
+    let mut slow =
+        receive.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("tercet starts");
+    let stdout = slow.stdout.as_mut().expect("stdout is a pipe");
+    stdout.read_exact(&mut [0]).expect("the command prints");
+
+    operator.text("queue receive work --wait 20s --visibility-timeout 1h");
+
+    let output = slow.wait_with_output().expect("the command ends");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(3), "{errors}");
+    assert!(errors.contains("1 of the printed messages"), "{errors}");
 }
 
 #[tokio::test]

@@ -238,7 +238,8 @@ pub(crate) struct ReceiveOptions {
     raw: bool,
 }
 
-/// Receives and prints messages. Returns `false` if there were none.
+/// Receives and prints messages. Returns `false` if there were none. Fails if an
+/// acknowledgement is refused.
 pub(super) async fn receive(
     client: &Client,
     output: Output,
@@ -280,7 +281,13 @@ pub(super) async fn receive(
         printed.map_err(Error::on(Path::new("standard output")))?;
         if options.ack {
             let receipts: Vec<_> = messages.iter().map(|message| message.receipt.clone()).collect();
-            super::ack(client, queue, &receipts).await?;
+            let refused = receipts.len() - super::ack(client, queue, &receipts).await?;
+            if refused > 0 {
+                return Err(Error::Other(format!(
+                    "{refused} of the printed messages were not acknowledged, and may be delivered \
+                     again; use a longer --visibility-timeout"
+                )));
+            }
         }
         received += messages.len();
     }
