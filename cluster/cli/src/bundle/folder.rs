@@ -22,7 +22,6 @@ use crate::cert::AUTHORITY_DAYS;
 use crate::cert::authority::{
     Authority, CERTIFICATE_DAYS, CertificateRequest, create_directory, replace_file,
 };
-use crate::cluster_dir::NodeKind;
 use crate::context::Contexts;
 use crate::error::Error;
 use crate::files::is_present;
@@ -147,13 +146,9 @@ impl Folder {
         Ok((authority, settings))
     }
 
-    /// Fails if `write` would refuse the hosts, the settings or the secrets. It ignores the present
-    /// web certificate of the server `gets_certificate`.
-    pub(super) fn check(
-        &self,
-        hosts: &Hosts,
-        gets_certificate: Option<NodeKind>,
-    ) -> Result<(), Error> {
+    /// Fails if `write` would refuse the hosts, the settings or the secrets. With
+    /// `gets_certificate`, it ignores the present web certificates.
+    pub(super) fn check(&self, hosts: &Hosts, gets_certificate: bool) -> Result<(), Error> {
         let (authority, settings) = self.read_inputs(hosts)?;
         let secrets = self.secret("");
         Renderer { hosts, settings: &settings, authority: &authority, secrets: &secrets }

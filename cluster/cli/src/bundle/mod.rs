@@ -220,7 +220,7 @@ pub(crate) fn update(options: &CommonOptions, update: &BundleOptions) -> Result<
     }
 
     // A refused command must leave the secrets as they are.
-    folder.check(&hosts, certificate.is_some().then_some(server.kind))?;
+    folder.check(&hosts, certificate.is_some())?;
     if let Some(step) = update.new_authority {
         new_authority::take_step(&folder, step)?;
     }

@@ -83,14 +83,14 @@ impl Renderer<'_> {
         Ok(bundles)
     }
 
-    /// Fails if `bundles` would. The load balancers of the server `gets_certificate` are skipped,
-    /// because their present certificate may be invalid.
-    pub(super) fn check(&self, gets_certificate: Option<NodeKind>) -> Result<(), Error> {
+    /// Fails if `bundles` would. With `gets_certificate`, the load balancers are skipped: the
+    /// certificates of both servers may have expired, and a command replaces only one.
+    pub(super) fn check(&self, gets_certificate: bool) -> Result<(), Error> {
         for (server, tier) in self.hosts.tiers() {
             for node in &tier.nodes {
                 self.node(server, tier, node)?;
             }
-            if gets_certificate != Some(server.kind) {
+            if !gets_certificate {
                 for host in &tier.load_balancers {
                     self.load_balancer(server, tier, host)?;
                 }
