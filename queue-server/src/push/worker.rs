@@ -16,10 +16,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tercet_machine::RequestId;
@@ -67,6 +69,8 @@ const LEASE: Duration = POST_TIMEOUT.saturating_add(Duration::from_secs(15));
 const MISSING_KEY_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a failed proposal: about the duration of an election.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// The pause before a dispatcher that has panicked starts again.
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// The shortest interval between two checks for visible messages.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often the addresses of the cluster's nodes are resolved.
@@ -126,7 +130,7 @@ async fn run_dispatchers(node: Arc<Node>, client: PushClient) {
                 node: Arc::clone(&node),
             };
             tasks.spawn(async move {
-                dispatch(pusher).await;
+                keep_dispatching(pusher).await;
                 id
             });
         }
@@ -176,11 +180,22 @@ struct Pusher {
     node: Arc<Node>,
 }
 
+/// Runs the dispatcher of a shard until the replica stops, and restarts it after a panic.
+async fn keep_dispatching(pusher: Pusher) {
+    // The workers outlive a panic of their dispatcher, so the next one must know them.
+    let workers = Arc::new(ActiveWorkers::default());
+
+    while AssertUnwindSafe(dispatch(&pusher, &workers)).catch_unwind().await.is_err() {
+        let shard = pusher.shard.id().0;
+        tracing::error!(shard, "the dispatcher of pushes has panicked, and starts again");
+        sleep(RESTART_PAUSE).await;
+    }
+}
+
 /// Starts a worker for each subscription that has visible messages and no worker. Checks again
 /// after an entry is applied, and after a worker ends, because that worker may have missed a new
 /// message. Returns when the replica stops.
-async fn dispatch(pusher: Pusher) {
-    let workers = Arc::new(ActiveWorkers::default());
+async fn dispatch(pusher: &Pusher, workers: &Arc<ActiveWorkers>) {
     let mut applied = pusher.shard.applied_index();
 
     loop {
@@ -193,7 +208,7 @@ async fn dispatch(pusher: Pusher) {
         };
 
         for queue in ready.into_iter().map(|pushable| pushable.queue) {
-            if let Some(guard) = WorkerGuard::acquire(queue, &workers) {
+            if let Some(guard) = WorkerGuard::acquire(queue, workers) {
                 let pusher = pusher.clone();
                 tercet_runtime::spawn(async move {
                     pusher.work(queue).await;
@@ -685,8 +700,6 @@ impl Pusher {
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt as _;
-
     use super::*;
     use crate::service::test_node::TestNode;
 
