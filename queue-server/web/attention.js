@@ -5,7 +5,7 @@ import { get, usePolling } from "./api.js";
 import { Badge, Card, ErrorNote, PageHeader, Properties } from "./components.js";
 import { capitalize, formatCount, formatDuration, formatMinute, plural, route } from "./format.js";
 import { MessageLookup } from "./messages.js";
-import { BACKLOG_COLUMNS } from "./queues.js";
+import { BACKLOG_COLUMNS, IncompleteNote } from "./queues.js";
 import { Table } from "./table.js";
 
 /** The colour of the badge for each severity. */
@@ -74,6 +74,7 @@ export function AttentionPage({ cluster }) {
   return html`
     <${PageHeader} title="Overview"><${MessageLookup} /><//>
     <${ErrorNote} error=${error} />
+    <${IncompleteNote} list=${data} />
     ${data && cluster && html`<${Overview} attention=${data} cluster=${cluster} />`}
   `;
 }

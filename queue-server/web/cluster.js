@@ -88,6 +88,8 @@ export function ClusterPage({ cluster }) {
   const { nodes, shards, outbox } = cluster;
   const up = nodes.filter((node) => node.is_up).length;
   const summary = `${up} of ${plural(nodes.length, "node")} up, ${plural(shards.length, "shard")}`;
+  const backlogs = outbox.map(describeBacklog);
+  if (!cluster.is_outbox_complete) backlogs.push("Some shards do not respond.");
   const replicaColumns = nodes.map((node) => ({
     title: `Node ${node.name}`,
     cell: (shard) => replicaState(shard, node),
@@ -103,11 +105,9 @@ export function ClusterPage({ cluster }) {
       <//>
       <div class="stack">
         <${HealthCard} cluster=${cluster} />
-        <${Card} title="Outbox"
-          ><p class="muted">
-            ${outbox.map(describeBacklog).join("; ") || "No records wait for another shard."}
-          </p><//
-        >
+        <${Card} title="Outbox">
+          <p class="muted">${backlogs.join("; ") || "No records wait for another shard."}</p>
+        <//>
       </div>
     </div>
     <${Card} title="Shards">

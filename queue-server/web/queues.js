@@ -39,6 +39,12 @@ const COLUMNS = [
   countColumn("Shard", "shard", String),
 ];
 
+/** Warns that a list of queues lacks those of the shards that could not be read. */
+export function IncompleteNote({ list }) {
+  if (!list || list.is_complete) return null;
+  return html`<p class="note warn">Some shards do not respond, so queues may be missing here.</p>`;
+}
+
 export function QueuesPage() {
   const [search, setSearch] = useState("");
   // A long list has pages, so the server has to know by which count it is sorted.
@@ -71,6 +77,7 @@ export function QueuesPage() {
       <${DialogButton} label="Create queue" class="primary" dialog=${CreateQueueDialog} />
     <//>
     <${ErrorNote} error=${error} />
+    <${IncompleteNote} list=${data} />
     <${Card}>
       <${Table}
         label="Queues"

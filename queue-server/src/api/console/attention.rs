@@ -12,7 +12,7 @@ use super::request::{Authenticated, JsonResult};
 use super::{cluster, convert};
 
 pub(super) async fn show(Extension(console): Authenticated) -> JsonResult {
-    let (list, mut queues) =
+    let (list, (mut queues, is_complete)) =
         join(console.call(ListProblemsRequest::default()), cluster::queues(&console)).await;
     let list = list?;
 
@@ -26,6 +26,7 @@ pub(super) async fn show(Extension(console): Authenticated) -> JsonResult {
         "problems_total": list.total,
         "fullest": fullest,
         "queues": queues.len(),
+        "is_complete": is_complete,
         "visible": queues.iter().map(|queue| queue.visible).sum::<u64>(),
         "leased": queues.iter().map(|queue| queue.leased).sum::<u64>(),
         "delayed": queues.iter().map(|queue| queue.delayed).sum::<u64>(),

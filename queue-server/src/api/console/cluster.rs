@@ -48,8 +48,8 @@ async fn snapshot(console: &ConsoleRequest) -> Value {
     let views = node_view::poll_nodes(&console.service, PEER_TIMEOUT).await;
     let health = node_view::health_report(&views);
     let shards = node_view::shards(&views);
-    let (_, outbox) = service::overview(&console.service, PEER_TIMEOUT).await;
-    let backlogs = outbox.iter().filter(|pair| pair.waiting > 0).map(backlog_json);
+    let overview = service::overview(&console.service, PEER_TIMEOUT).await;
+    let backlogs = overview.backlogs.iter().filter(|pair| pair.waiting > 0).map(backlog_json);
     let backlogs: Vec<Value> = backlogs.collect();
 
     let mut hosts = NodeHosts::new();
@@ -68,6 +68,7 @@ async fn snapshot(console: &ConsoleRequest) -> Value {
         "nodes": views.iter().map(|view| node_json(view, &hosts)).collect::<Vec<_>>(),
         "shards": shards.into_iter().map(|id| shard_json(&views, id)).collect::<Vec<_>>(),
         "outbox": backlogs,
+        "is_outbox_complete": overview.is_complete,
     });
     *cached = Some((Instant::now(), snapshot.clone()));
     snapshot
@@ -162,10 +163,11 @@ fn backlog_json(pair: &OutboxBacklog) -> Value {
     })
 }
 
-/// The queues that the caller may read.
-pub(super) async fn queues(console: &ConsoleRequest) -> Vec<QueueOverview> {
-    let (mut queues, _) = service::overview(&console.service, PEER_TIMEOUT).await;
+/// The queues that the caller may read, and whether all shards could be read.
+pub(super) async fn queues(console: &ConsoleRequest) -> (Vec<QueueOverview>, bool) {
+    let overview = service::overview(&console.service, PEER_TIMEOUT).await;
+    let mut queues = overview.queues;
     queues.retain(|queue| console.caller.may(Permission::Read, &queue.queue));
     queues.sort_by_key(|queue| queue.queue.to_ascii_lowercase());
-    queues
+    (queues, overview.is_complete)
 }

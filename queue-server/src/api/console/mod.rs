@@ -158,12 +158,16 @@ mod tests {
     use crate::service::KeyRing;
     use crate::service::test_node::TestNode;
 
-    /// The status with which the console of a node answers. The node serves no gRPC.
     async fn status_of(node: &TestNode, request: Request) -> StatusCode {
+        response_of(node, request).await.status()
+    }
+
+    /// The response of the console of a node. The node serves no gRPC.
+    async fn response_of(node: &TestNode, request: Request) -> Response {
         let keys = Arc::new(KeyRing::of(Vec::new()).with_any_key(true));
         let federation = Federation::new(&[], Arc::clone(&keys)).expect("there is no issuer");
         let console = Console::new(node.service.clone(), keys, &node.config);
-        tercet_net::route(&console.router(Arc::new(federation)), request).await.status()
+        tercet_net::route(&console.router(Arc::new(federation)), request).await
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -186,6 +190,20 @@ mod tests {
                 .body(Body::from_stream(futures::stream::iter([cut_off])));
             let status = status_of(&node, request.expect("a request")).await;
             assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{path}");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_list_of_queues_says_whether_it_is_complete() {
+        for (node, is_complete) in
+            [(TestNode::starting().0, false), (TestNode::start().await, true)]
+        {
+            let request = http::Request::get("/console/api/queues").body(Body::empty());
+            let response = response_of(&node, request.expect("a request")).await;
+            let body = axum::body::to_bytes(response.into_body(), usize::MAX).await;
+            let list: serde_json::Value =
+                serde_json::from_slice(&body.expect("it is complete")).expect("it is JSON");
+            assert_eq!(list["is_complete"], is_complete, "{list}");
         }
     }
 }

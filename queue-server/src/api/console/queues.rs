@@ -46,7 +46,7 @@ pub(super) async fn list(
     Query(ListQuery { search, largest, skip }): Query<ListQuery>,
 ) -> Json<Value> {
     let search = search.to_ascii_lowercase();
-    let mut queues = cluster::queues(&console).await;
+    let (mut queues, is_complete) = cluster::queues(&console).await;
     queues.retain(|queue| queue.queue.to_ascii_lowercase().contains(&search));
 
     let mut rows: Vec<Value> = queues.iter().map(convert::overview).collect();
@@ -55,7 +55,7 @@ pub(super) async fn list(
     let rows: Vec<Value> = rows.into_iter().skip(skip).take(MAX_ROWS as usize).collect();
     let shown = skip + rows.len();
     let next = if shown < queues.len() { Some(shown) } else { None };
-    Json(json!({"total": queues.len(), "queues": rows, "next": next}))
+    Json(json!({"total": queues.len(), "queues": rows, "next": next, "is_complete": is_complete}))
 }
 
 pub(super) async fn show(

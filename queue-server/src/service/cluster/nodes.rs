@@ -193,8 +193,11 @@ pub(in crate::service) async fn queue_overview(
     _: QueuesRequest,
 ) -> ServiceResult<QueuesReply> {
     let node = service.node();
-    let mut queues: Vec<_> =
-        node.shards().iter().flat_map(|shard| overview::queues(node, shard)).collect();
+    let mut queues: Vec<_> = node
+        .shards()
+        .iter()
+        .flat_map(|shard| overview::queues(node, shard).unwrap_or_default())
+        .collect();
     queues.sort_by(|a, b| a.queue.cmp(&b.queue));
     Ok(QueuesReply { queues })
 }
@@ -204,42 +207,55 @@ pub(in crate::service) async fn queue_overview_in(
     _: QueuesRequest,
 ) -> ServiceResult<QueuesReply> {
     let ShardLeader { service, shard } = leader;
-    Ok(QueuesReply { queues: overview::queues(service.node(), shard) })
+    Ok(QueuesReply { queues: overview::queues(service.node(), shard)? })
+}
+
+/// The queues and the outbox backlogs of some shards.
+pub(crate) struct Overview {
+    pub(crate) queues: Vec<QueueOverview>,
+    pub(crate) backlogs: Vec<OutboxBacklog>,
+    /// False if a shard could not be read, so that entries may be missing.
+    pub(crate) is_complete: bool,
 }
 
 /// All queues and outbox backlogs, from the leader of each shard. If a leader does not respond
 /// in time, this node's replica is used.
-pub(crate) async fn overview(
-    service: &QueueService,
-    time_limit: Duration,
-) -> (Vec<QueueOverview>, Vec<OutboxBacklog>) {
+pub(crate) async fn overview(service: &QueueService, time_limit: Duration) -> Overview {
     let shards = service.node().shard_ids();
+    // A node that is starting knows no shards yet.
+    let is_complete = !shards.is_empty();
     let reads = shards.into_iter().map(|id| shard_overview(service, id, time_limit));
 
-    let (queues, backlogs): (Vec<_>, Vec<_>) = join_all(reads).await.into_iter().unzip();
-    (queues.concat(), backlogs.concat())
+    let mut all = Overview { queues: Vec::new(), backlogs: Vec::new(), is_complete };
+    for shard in join_all(reads).await {
+        all.queues.extend(shard.queues);
+        all.backlogs.extend(shard.backlogs);
+        all.is_complete &= shard.is_complete;
+    }
+    all
 }
 
-async fn shard_overview(
-    service: &QueueService,
-    id: ShardId,
-    time_limit: Duration,
-) -> (Vec<QueueOverview>, Vec<OutboxBacklog>) {
+async fn shard_overview(service: &QueueService, id: ShardId, time_limit: Duration) -> Overview {
     let queues = timeout(time_limit, at_leader_of(service, id, &QueuesRequest {})).await;
     let backlogs = timeout(time_limit, at_leader_of(service, id, &OutboxStatusRequest {})).await;
 
     let replica = service.node().shard(id);
     let queues = match (queues, &replica) {
-        (Ok(Ok(reply)), _) => reply.queues,
-        (_, Some(replica)) => overview::queues(service.node(), replica),
-        (_, None) => Vec::new(),
+        (Ok(Ok(reply)), _) => Some(reply.queues),
+        (_, Some(replica)) => overview::queues(service.node(), replica).ok(),
+        (_, None) => None,
     };
     let backlogs = match (backlogs, &replica) {
-        (Ok(Ok(reply)), _) => reply.pairs,
-        (_, Some(replica)) => outbox_backlogs(replica),
-        (_, None) => Vec::new(),
+        (Ok(Ok(reply)), _) => Some(reply.pairs),
+        (_, Some(replica)) => Some(outbox_backlogs(replica)),
+        (_, None) => None,
     };
-    (queues, backlogs)
+
+    Overview {
+        is_complete: queues.is_some() && backlogs.is_some(),
+        queues: queues.unwrap_or_default(),
+        backlogs: backlogs.unwrap_or_default(),
+    }
 }
 
 pub(in crate::service) async fn add_member(

@@ -3,20 +3,21 @@
 use tercet_machine::ShardId;
 use tercet_proto::admin::v1::QueueOverview;
 use tercet_queue_core::{QueueId, QueueMachine};
-use tercet_replica::{RaftGroup, View};
+use tercet_replica::{RaftGroup, ReadError, View};
 
 use crate::node::Node;
 
-/// The queues of a shard, from this node's replica. The list is empty if the replica cannot be
-/// read.
-pub(crate) fn queues(node: &Node, shard: &RaftGroup<QueueMachine>) -> Vec<QueueOverview> {
-    let read = shard.read_stale(|view| {
+/// The queues of a shard, from this node's replica. Fails if the replica cannot be read.
+pub(crate) fn queues(
+    node: &Node,
+    shard: &RaftGroup<QueueMachine>,
+) -> Result<Vec<QueueOverview>, ReadError> {
+    shard.read_stale(|view| {
         let queues = view.machine.queue_names();
         queues
             .filter_map(|(queue, name)| overview_of(node, view, shard.id(), queue, name))
             .collect()
-    });
-    read.unwrap_or_default()
+    })
 }
 
 fn overview_of(
