@@ -139,7 +139,11 @@ impl SqsCall<'_> {
             return error;
         }
 
-        self.read_attributes(queue).await.err().unwrap_or(error)
+        match self.read_attributes(queue).await {
+            Err(missing) if missing.kind == SqsErrorKind::QueueDoesNotExist => missing,
+            // If the lookup fails, the call is still invalid, and a retry cannot help.
+            _ => error,
+        }
     }
 
     /// The name of the queue: the last segment of `url` or, without one, of the request's path.

@@ -24,7 +24,9 @@ use tercet_queue_directory::{Grant, Permission};
 use tracing::field::Field;
 use tracing::{Event, Metadata, Subscriber, span};
 
+use super::actions::SqsCall;
 use super::errors::SqsError;
+use super::request::EncodedParams;
 use super::response::SqsProtocol;
 use super::signature::{SigV4, format_timestamp, signature_of};
 use super::{MAX_HTTP_LONG_POLL_BYTES, MAX_REQUEST_BYTES, Sqs};
@@ -243,6 +245,32 @@ async fn invalid_calls_get_the_status_type_and_code_of_aws() {
         assert_eq!(response.error(), expected, "{action}: {}", response.body);
         assert_eq!(response.headers["x-amzn-requestid"].len(), 36);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_invalid_call_is_refused_even_if_its_queue_cannot_be_looked_up() {
+    let (node, _) = TestNode::starting();
+    let params = json!({"QueueUrl": "q", "ReceiptHandle": "x"});
+    let (parts, body) = json_request("DeleteMessage", &params).into_parts();
+    let call = SqsCall {
+        service: &node.service,
+        caller: &Caller::keyless("test", Origin::LOCAL),
+        action: "DeleteMessage",
+        protocol: SqsProtocol::Json,
+        request_id: "",
+        parts: &parts,
+        body_hash: &Sha256::digest(&body),
+        has_tls: false,
+        region: "eu-west-1",
+        key_id: "",
+        chaos: None,
+        throttled_for: Duration::ZERO,
+        earlier_resets: 0,
+    };
+
+    let action = call.run(EncodedParams::Json(body.into())).expect("the action exists");
+    let code = action.await.err().map(|error| error.kind.query_code());
+    assert_eq!(code, Some("ReceiptHandleIsInvalid"));
 }
 
 #[test]
