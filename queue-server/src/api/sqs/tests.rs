@@ -634,6 +634,14 @@ async fn sns_refuses_what_it_would_not_honour() {
             "not valid for this topic type",
         ),
         (format!("Publish&{topic}&Message=m&MessageStructure=xml"), "only valid value is json"),
+        (
+            format!("ConfirmSubscription&{topic}&Token=00&AuthenticateOnUnsubscribe=yes"),
+            "must be true or false",
+        ),
+        (
+            format!("Subscribe&{topic}&Protocol=sqs&ReturnSubscriptionArn=yes"),
+            "must be true or false",
+        ),
     ];
     for (form, expected) in table {
         let response = api.send(post("/", &[], &format!("Version=2010-03-31&Action={form}"))).await;

@@ -23,7 +23,7 @@ const SUBSCRIBER: &str = "subscriber";
 
 impl SqsCall<'_> {
     pub(super) async fn confirm_subscription(&self, params: SnsParams) -> SqsResult<Value> {
-        confirm(self.service, self.caller, &params, params.wants_signed_unsubscribe()).await
+        confirm(self.service, self.caller, &params, params.wants_signed_unsubscribe()?).await
     }
 }
 
@@ -55,7 +55,7 @@ impl Sqs {
         let params: SnsParams =
             EncodedParams::Query(query_tree(exchange.query.clone())?).decode()?;
         let result = match action {
-            CONFIRM if params.wants_signed_unsubscribe() => {
+            CONFIRM if params.wants_signed_unsubscribe()? => {
                 return Err(invalid("AuthenticateOnUnsubscribe Reason: it needs a signed request"));
             }
             CONFIRM => confirm(&self.service, &caller, &params, false).await?,

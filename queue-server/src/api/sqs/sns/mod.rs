@@ -83,9 +83,15 @@ impl SnsParams {
     }
 
     /// Whether only a signed request may remove the subscription that is being confirmed.
-    fn wants_signed_unsubscribe(&self) -> bool {
-        self.authenticate_on_unsubscribe.get().and_then(parse_bool) == Some(true)
+    fn wants_signed_unsubscribe(&self) -> SqsResult<bool> {
+        parse_flag("AuthenticateOnUnsubscribe", &self.authenticate_on_unsubscribe)
     }
+}
+
+/// A parameter that is false if it is absent. Fails unless its value is `true` or `false`.
+fn parse_flag(name: &str, value: &Text) -> SqsResult<bool> {
+    let Some(text) = value.non_empty() else { return Ok(false) };
+    parse_bool(text).ok_or_else(|| invalid(&format!("{name} Reason: it must be true or false")))
 }
 
 /// Why an attribute is refused.

@@ -7,11 +7,13 @@ use tercet_queue_core::{Refusal, is_fifo};
 use tercet_queue_directory::Permission;
 
 use super::subscription_attributes::{ENDPOINT, PRINCIPAL};
-use super::{Metadata, PAGE_SIZE, SERVICE_PAGE_SIZE, SnsParams, invalid, none_if_refused, stored};
+use super::{
+    Metadata, PAGE_SIZE, SERVICE_PAGE_SIZE, SnsParams, invalid, none_if_refused, parse_flag, stored,
+};
 use crate::api::sqs::actions::SqsCall;
 use crate::api::sqs::errors::{SqsError, SqsErrorKind, SqsResult};
 use crate::api::sqs::ids::{page_start, page_token, queue_in_arn};
-use crate::api::sqs::queue_attributes::{AttributeTexts, parse_bool};
+use crate::api::sqs::queue_attributes::AttributeTexts;
 use crate::sns::{ACCOUNT, links, metadata_key, random_uuid, topic_arn};
 
 impl SqsCall<'_> {
@@ -21,6 +23,7 @@ impl SqsCall<'_> {
         self.authorize(Permission::Subscribe, &topic)?;
         let topic_arn = self.arn_of(&self.read_topic(&topic).await?);
 
+        let wants_arn = parse_flag("ReturnSubscriptionArn", &params.return_subscription_arn)?;
         let given = params.attributes.texts();
         let mut subscription = self.new_subscription(&params, &topic)?;
         self.apply_subscription_attributes(&mut subscription, &given, |error, name| {
@@ -40,7 +43,6 @@ impl SqsCall<'_> {
             (name, state) = self.subscribe_again(&topic, endpoint, &given).await?;
         }
 
-        let wants_arn = params.return_subscription_arn.get().and_then(parse_bool) == Some(true);
         let is_shown = wants_arn || state == SubscriptionState::Confirmed;
         let arn = if is_shown {
             format!("{topic_arn}:{name}")
