@@ -32,7 +32,9 @@ use super::login::log_in;
 use super::wire::{Envelope, Query};
 use super::{cmd, result};
 use crate::api::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED};
-use crate::api::cmq::{Cmq, DisconnectSignal, DueTransactionCheck, RESPONSE_TIMEOUT, codes};
+use crate::api::cmq::{
+    Cmq, CmqError, DisconnectSignal, DueTransactionCheck, RESPONSE_TIMEOUT, codes,
+};
 use crate::api::limits::WRITE_STALL_TIMEOUT;
 use crate::service::{KeyRing, Origin};
 
@@ -70,8 +72,10 @@ static SCHEMA: LazyLock<Schema> =
 
 struct ChargedRequest {
     request: Envelope,
-    /// `None` if the request budget was exhausted. The request may then be truncated, and a call is refused.
+    /// `None` if the request could not be charged. It may then be truncated.
     permit: Option<BudgetPermit>,
+    /// Why a call is refused. There is always a reason if there is no permit.
+    refusal: Option<CmqError>,
 }
 
 type InFlight = FuturesUnordered<BoxFuture<'static, FinishedCall>>;
@@ -261,7 +265,7 @@ impl Connection {
 
     /// Starts a call. If it finishes at once, returns the result of [`Self::finish_call`].
     async fn start_call(&mut self, charged: ChargedRequest) -> Result<bool, Disconnected> {
-        let ChargedRequest { request, permit } = charged;
+        let ChargedRequest { request, permit, refusal } = charged;
         match (request.cmd, self.calls.clone()) {
             (cmd::HEARTBEAT, _) => self.respond(&reply_to(&request), permit).await?,
             (cmd::AUTH, Some(_)) => {
@@ -275,7 +279,7 @@ impl Connection {
             (_, Some(calls)) => {
                 let bytes = request.encoded_len();
                 self.in_flight_bytes += bytes;
-                let mut call = run_call(request, calls, bytes, permit);
+                let mut call = run_call(request, calls, bytes, permit, refusal);
 
                 // The future proposes its command when it is first polled. Polling it here, before
                 // the next request is read, keeps the proposals in request order.
@@ -345,18 +349,18 @@ impl Connection {
     }
 }
 
-/// Runs a call with a request of `bytes`. Without a `permit` from the request budget, the call is
-/// refused.
+/// Runs a call with a request of `bytes`. With a `refusal`, it only responds with that.
 fn run_call(
     request: Envelope,
     calls: ClientCalls,
     bytes: usize,
     permit: Option<BudgetPermit>,
+    refusal: Option<CmqError>,
 ) -> BoxFuture<'static, FinishedCall> {
     Box::pin(async move {
-        let envelope = match &permit {
-            Some(_) => calls.handle(&request).await,
-            None => failed(&request, &codes::THROTTLED.because(REQUEST_BUDGET_EXHAUSTED)),
+        let envelope = match &refusal {
+            None => calls.handle(&request).await,
+            Some(refusal) => failed(&request, refusal),
         };
 
         let half_queue = if envelope.result == Some(0) { half_queue(&request) } else { None };
@@ -386,18 +390,26 @@ async fn read_request(
     // The memory of the decoded request is charged before it is decoded.
     let envelope_type = SCHEMA.find(".cmq.Envelope");
     let decoding = envelope_type.and_then(|kind| kind.inspect(&body, 2 * MAX_ENVELOPE_BYTES));
+    let is_too_large = decoding.is_none();
     if let Some(mut permit) = permit
         && let Some(decoding) = decoding
         && permit.grow(decoding.bytes)
     {
-        return Ok(Some(ChargedRequest { request: frame::envelope(body)?, permit: Some(permit) }));
+        let request = frame::envelope(body)?;
+        return Ok(Some(ChargedRequest { request, permit: Some(permit), refusal: None }));
     }
+
+    let refusal = if is_too_large {
+        codes::UNREADABLE.about("request")
+    } else {
+        codes::THROTTLED.because(REQUEST_BUDGET_EXHAUSTED)
+    };
 
     // Decoding a truncated request fails, but only after its number and its command, which come
     // first. The refusal needs nothing else.
     let mut request = Envelope::default();
     let _ = request.merge(&body[..body.len().min(MAX_LOGIN_BYTES)]);
-    Ok(Some(ChargedRequest { request, permit: None }))
+    Ok(Some(ChargedRequest { request, permit: None, refusal: Some(refusal) }))
 }
 
 /// Returns the size of the envelope that follows `head`, and a permit for it if the budget allows. Before the

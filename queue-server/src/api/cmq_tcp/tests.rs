@@ -322,6 +322,17 @@ async fn an_invalid_or_oversized_frame_closes_the_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_request_that_is_too_large_to_decode_is_not_throttled() {
+    let node = node().await;
+    let mut client = Client::logged_in(&node).await;
+    let body = vec![Bytes::new(); 100_000];
+    let batch = BatchSend { queue_name: "q".to_owned(), body, ..BatchSend::default() };
+    let batch = Envelope { batch_send: Some(batch), ..request(2, cmd::BATCH_SEND) };
+    let answer = client.call(&batch).await;
+    assert_eq!((answer.seqno, answer.result), (2, Some(4000)), "{answer:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_producer_receives_transaction_checks_and_confirms_without_a_response() {
     let node = node().await;
     let mut client = Client::logged_in(&node).await;
