@@ -48,7 +48,8 @@ const MAX_WAITING_RESPONSES: usize = MAX_CALLS + 8;
 /// What a call is charged in the request budget besides its frame, until its response is written. This
 /// covers a response that is too small for the response budget.
 const CALL_BYTES: usize = 2 * 1024 + MIN_COUNTED_RESPONSE_BYTES;
-/// Queues for which one connection receives transaction checks.
+/// Queues for which one connection receives transaction checks. Half messages to further queues are
+/// refused. Calls that have already started may exceed the limit, by less than [`MAX_CALLS`].
 const MAX_HALF_QUEUES: usize = 64;
 /// A connection that has not logged in within this time is closed.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -257,10 +258,21 @@ impl Connection {
 
         let Some(queue) = finished.half_queue else { return Ok(false) };
         let is_first = self.half_queues.is_empty();
-        if self.half_queues.len() < MAX_HALF_QUEUES {
-            self.half_queues.insert(queue);
-        }
+        self.half_queues.insert(queue);
         Ok(is_first)
+    }
+
+    /// The refusal of a half message for which this connection could receive no transaction checks.
+    fn half_queue_refusal(&self, request: &Envelope) -> Option<CmqError> {
+        let queue = half_queue(request)?;
+        if self.half_queues.len() < MAX_HALF_QUEUES || self.half_queues.contains(&queue) {
+            return None;
+        }
+
+        Some(codes::NOT_ALLOWED.because(&format!(
+            "a connection can send transaction messages to at most {MAX_HALF_QUEUES} queues; use \
+             another connection"
+        )))
     }
 
     /// Starts a call. If it finishes at once, returns the result of [`Self::finish_call`].
@@ -277,6 +289,7 @@ impl Connection {
                 self.respond(&failed(&request, &codes::NOT_LOGGED_IN.into()), None).await?;
             }
             (_, Some(calls)) => {
+                let refusal = refusal.or_else(|| self.half_queue_refusal(&request));
                 let bytes = request.encoded_len();
                 self.in_flight_bytes += bytes;
                 let mut call = run_call(request, calls, bytes, permit, refusal);

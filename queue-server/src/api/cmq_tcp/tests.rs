@@ -355,6 +355,26 @@ async fn a_producer_receives_transaction_checks_and_confirms_without_a_response(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_half_message_that_would_get_no_checks_is_refused() {
+    let node = TestNode::start().await;
+    let mut client = Client::logged_in(&node).await;
+    for number in 1..=65 {
+        let queue = format!("half{number}");
+        let transaction = Some(TransactionPolicy { first_check_s: 600, max_checks: 5 });
+        let attributes = Some(QueueAttributes { transaction, ..Default::default() });
+        let create = CreateQueueRequest { queue: queue.clone(), attributes, ..Default::default() };
+        run_operation(&node, create).await;
+
+        let result = if number <= 64 { 0 } else { 4490 };
+        assert_eq!(client.call(&send(&queue, true)).await.result, Some(result), "{queue}");
+    }
+
+    assert_eq!(client.call(&send("half1", true)).await.result, Some(0));
+    let mut other = Client::logged_in(&node).await;
+    assert_eq!(other.call(&send("half65", true)).await.result, Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_key_pair_over_its_memory_share_does_not_affect_others() {
     let (node, budgets) = (node().await, Arc::new(ApiBudgets::new()));
     let request_permit = budgets.exhaust_requests("AKIDfull");
