@@ -219,6 +219,13 @@ impl Node {
         reasons
     }
 
+    /// Whether this node is ready and its directory serves. If not, a key pair or a role that it
+    /// does not know may still exist.
+    pub(crate) fn has_current_directory(&self) -> bool {
+        self.directory().is_some_and(|directory| directory.status().health.can_serve)
+            && self.not_ready_reasons().is_empty()
+    }
+
     /// The shards that are halted on this node, as lines for `/readyz`.
     pub(crate) fn halted_shards(&self) -> Vec<String> {
         self.replica.status().iter().filter_map(halt_notice).collect()

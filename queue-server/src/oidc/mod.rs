@@ -143,7 +143,7 @@ impl Federation {
 
     /// Begins a session of the role `id`, and writes that to the audit log. Fails with `Denied` if
     /// no such role trusts the identity, with `TooLong` if the role does not allow `duration_s`,
-    /// and with `NotReady` if this node cannot read its roles yet.
+    /// and with `NotReady` if this node cannot read its roles yet, or may lack the role.
     pub(crate) fn assume(
         &self,
         origin: Origin,
@@ -151,7 +151,10 @@ impl Federation {
         id: &str,
         duration_s: Option<u32>,
     ) -> Result<SessionCredentials, OidcError> {
-        let result = self.begin_session(identity, id, duration_s);
+        let result = match self.begin_session(identity, id, duration_s) {
+            Err(OidcError::Denied(_)) if self.keys.may_be_behind() => Err(OidcError::NotReady),
+            result => result,
+        };
 
         let event = AuditEvent {
             caller: identity.name(),
@@ -189,10 +192,13 @@ impl Federation {
     }
 
     /// The roles that trust an identity. Fails with `NotReady` if this node cannot read its roles
-    /// yet.
+    /// yet, or if it finds none and may be behind.
     pub(crate) fn roles_of(&self, identity: &Identity) -> Result<Vec<(String, Trust)>, OidcError> {
         let mut roles = self.keys.roles().map_err(|_| OidcError::NotReady)?;
         roles.retain(|(_, trust)| identity.is_trusted_by(trust));
+        if roles.is_empty() && self.keys.may_be_behind() {
+            return Err(OidcError::NotReady);
+        }
         Ok(roles)
     }
 }
@@ -209,4 +215,31 @@ fn role_refusal(error: KeyError, id: &str, identity: &Identity) -> OidcError {
 
 fn invalid(reason: &str) -> OidcError {
     OidcError::Invalid(reason.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::test_node::TestNode;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_node_that_is_not_ready_does_not_deny_a_role_that_it_lacks() {
+        // The node can read its directory, but it gets no data key and so never becomes ready.
+        let (test_node, config) = TestNode::starting();
+        let node = test_node.service.node();
+        node.open_shards(&config).await.expect("the shards open");
+        let keys = Arc::new(KeyRing::new(Arc::clone(node), None, false, 0));
+        let readable = async {
+            while keys.trust_of("role/new").err() != Some(KeyError::Unknown) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), readable).await.expect("the directory opens");
+
+        let federation = Federation::new(&[], keys).expect("there is no issuer");
+        let identity = Identity(serde_json::Map::new());
+        let assumed = federation.assume(Origin::LOCAL, &identity, "role/new", None);
+        assert_eq!(assumed.err(), Some(OidcError::NotReady));
+        assert_eq!(federation.roles_of(&identity).err(), Some(OidcError::NotReady));
+    }
 }

@@ -473,10 +473,7 @@ impl Sqs {
     /// The error for an unknown key id. A node that has just started may not have the key pairs
     /// yet, and then returns 503, because SDKs retry after 503 but not after 403.
     fn unknown_key(&self) -> SqsError {
-        let node = self.service.node();
-        let is_current =
-            node.directory().is_some_and(|directory| directory.status().health.can_serve);
-        if is_current && node.not_ready_reasons().is_empty() {
+        if self.service.node().has_current_directory() {
             return SqsError::unknown_key();
         }
         SqsErrorKind::ServiceUnavailable.because("The node is not ready. Try again.")

@@ -110,14 +110,8 @@ impl Sqs {
             to_json(&params, &self.dev_session(&params), None)
         } else {
             let identity = federation.verify(origin, params.token).await?;
-            let assumed = federation.assume(origin, &identity, &params.role, params.duration_s);
-            // A node that has just started may not have the role yet.
-            if matches!(assumed, Err(OidcError::Denied(_)))
-                && !self.unknown_key().kind.is_sender_fault()
-            {
-                return Err(OidcError::NotReady.into());
-            }
-            to_json(&params, &assumed?, Some(&identity))
+            let assumed = federation.assume(origin, &identity, &params.role, params.duration_s)?;
+            to_json(&params, &assumed, Some(&identity))
         };
         Ok(SqsProtocol::Sts.encode(ACTION, &result, exchange.request_id))
     }

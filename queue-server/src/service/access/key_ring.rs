@@ -138,6 +138,12 @@ impl KeyRing {
         self.accepts_any_key
     }
 
+    /// Whether this node may lack recent changes to key pairs and roles, for example because it has
+    /// just started.
+    pub(crate) fn may_be_behind(&self) -> bool {
+        self.node.as_ref().is_some_and(|node| !node.has_current_directory())
+    }
+
     /// Counts a call against the rate limit of the key pair `id`. Errors: `RateLimited`.
     pub(in crate::service) fn count_call(&self, id: &Arc<str>) -> ServiceResult<()> {
         self.rate_limits.count_call(id).map_err(|retry_after| ServiceError::RateLimited {
