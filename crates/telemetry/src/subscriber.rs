@@ -201,9 +201,11 @@ pub fn start_quiet_log() {
     tracing_subscriber::registry().with(log).with(filter).init();
 }
 
-/// The filter from `RUST_LOG`.
+/// The filter from `RUST_LOG`. The audit log passes it at any level.
 fn log_filter() -> EnvFilter {
-    parse_log_filter(&std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_default())
+    let filter = parse_log_filter(&std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_default());
+    let audit = format!("{}=info", audit::TARGET);
+    filter.add_directive(audit.parse().expect("a target and a level are a directive"))
 }
 
 /// Parses a filter, and extends it so that the spans for trace export stay out of the log. Without
@@ -322,6 +324,30 @@ mod tests {
         ] {
             assert_eq!(parse_log_filter(text).max_level_hint(), Some(level), "{text:?}");
         }
+    }
+
+    #[test]
+    fn the_audit_log_is_written_at_any_level() {
+        // Setting a variable is unsafe, so the test runs itself again in a process that has it.
+        if std::env::var("RUST_LOG").as_deref() != Ok("warn") {
+            let program = std::env::current_exe().expect("the test has a path");
+            let output = std::process::Command::new(program)
+                .arg("the_audit_log_is_written_at_any_level")
+                .env("RUST_LOG", "warn")
+                .output();
+            let text =
+                String::from_utf8(output.expect("the test runs").stdout).expect("it is text");
+            assert!(text.contains(" 1 passed"), "{text}");
+            return;
+        }
+
+        tracing::subscriber::with_default(
+            tracing_subscriber::registry().with(log_filter()),
+            || {
+                assert!(tracing::enabled!(target: audit::TARGET, Level::INFO));
+                assert!(!tracing::enabled!(target: "replica", Level::INFO));
+            },
+        );
     }
 
     #[test]
