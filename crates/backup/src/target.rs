@@ -8,6 +8,7 @@
 //! Invariant: a backup needs only its own chunks, and chunks that the backup before it needs.
 
 use std::fmt;
+use std::io;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{FutureExt as _, TryStreamExt as _};
+use futures::{FutureExt as _, TryFutureExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
@@ -113,6 +114,8 @@ pub struct Target {
     /// The time for one operation, with its retries.
     timeout: Duration,
     name: Arc<str>,
+    /// `None` for a bucket.
+    directory: Option<PathBuf>,
 }
 
 impl Target {
@@ -123,6 +126,10 @@ impl Target {
             patient_store: open_store(location, usize::MAX, TRANSFER_RETRY_TIME)?,
             timeout: OPERATION_TIMEOUT,
             name: location.to_string().into(),
+            directory: match location {
+                Location::Directory(path) => Some(path.clone()),
+                Location::Bucket { .. } => None,
+            },
         })
     }
 
@@ -150,7 +157,15 @@ impl Target {
     /// Errors: `Target`; `Invalid` or `OtherFormatVersion` if it is a backup with an earlier layout.
     pub async fn numbers(&self) -> Result<Vec<u64>, BackupError> {
         let mut numbers = Vec::new();
-        self.list("backups", |path| numbers.extend(number_in(path))).await?;
+        match &self.directory {
+            Some(directory) => {
+                let read = numbers_in_folder(directory.join("backups")).map_err(|error| {
+                    object_store::Error::Generic { store: "backup", source: error.into() }
+                });
+                numbers = self.run("backups", read).await?;
+            }
+            None => self.list("backups", |path| numbers.extend(number_in(path))).await?,
+        }
         if numbers.is_empty() {
             self.check_old_format().await?;
         }
@@ -331,6 +346,25 @@ impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)
     }
+}
+
+/// The numbers of the manifests in a local folder.
+///
+/// The listing of `object_store` silently omits a file whose metadata cannot be read. A restore
+/// would then take an older backup for the latest, and a sweep would delete chunks that are needed.
+async fn numbers_in_folder(folder: PathBuf) -> io::Result<Vec<u64>> {
+    let mut entries = match tokio::fs::read_dir(folder).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+
+    let mut numbers = Vec::new();
+    while let Some(entry) = entries.next_entry().await? {
+        if let Ok(number) = entry.file_name().to_string_lossy().parse::<u64>() {
+            numbers.push(number);
+        }
+    }
+    Ok(numbers)
 }
 
 /// The number of the backup that has written the object at `path`.

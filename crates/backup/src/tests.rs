@@ -261,6 +261,19 @@ async fn every_changed_byte_is_detected() {
 }
 
 #[tokio::test]
+async fn a_backup_whose_manifest_cannot_be_reached_is_listed_and_keeps_its_chunks() {
+    let fixture = Fixture::new();
+    fixture.back_up("a", 1).await;
+    fixture.back_up("b", 2).await;
+    let manifest = fixture.folder.path().join(manifest_path(1));
+    std::fs::remove_file(&manifest).expect("it is removed");
+    std::os::unix::fs::symlink("nowhere", &manifest).expect("the link is made");
+
+    assert_eq!(fixture.target.numbers().await.expect("it is listed"), [1, 2]);
+    assert_eq!(fixture.target.sweep(&fixture.keys).await.expect("it is swept"), 0);
+}
+
+#[tokio::test]
 async fn a_backup_needs_its_key_and_a_rotation_keeps_older_ones_readable() {
     let mut fixture = Fixture::new();
     fixture.back_up("a", 1).await;
