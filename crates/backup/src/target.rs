@@ -179,9 +179,16 @@ impl Target {
     /// Errors: `Target`, `Damaged`, `OtherFormatVersion`.
     pub async fn header(&self, number: u64) -> Result<Header, BackupError> {
         let path = manifest_path(number);
-        let bytes = self
-            .run(&path, self.store.get_range(&Path::from(path.as_str()), 0..MAX_HEADER_BYTES))
-            .await?;
+        let object = Path::from(path.as_str());
+        let read = async {
+            let range = self.store.get_range(&object, 0..MAX_HEADER_BYTES).await;
+            // A store refuses every range of an empty object. That is damage, not an outage.
+            let is_empty = matches!(range, Err(object_store::Error::Generic { .. }))
+                && self.store.head(&object).await.is_ok_and(|meta| meta.size == 0);
+            if is_empty { Ok(Bytes::new()) } else { range }
+        };
+
+        let bytes = self.run(&path, read).await?;
         decode_header(&self.name_of(number), &bytes)
     }
 

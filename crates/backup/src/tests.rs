@@ -286,6 +286,21 @@ async fn a_backup_needs_its_key_and_a_rotation_keeps_older_ones_readable() {
 }
 
 #[tokio::test]
+async fn an_empty_manifest_is_damaged_and_expires() {
+    let fixture = Fixture::new();
+    for minute in 1..=3 {
+        fixture.back_up("a", minute).await;
+    }
+    let newest = fixture.back_up("a", 10).await;
+    std::fs::write(fixture.folder.path().join(manifest_path(2)), "").expect("it is written");
+
+    let header = fixture.target.header(2).await;
+    assert!(matches!(header, Err(BackupError::Damaged { .. })), "{:?}", header.err());
+    let expired = fixture.target.expire(&newest, Duration::from_secs(60)).await;
+    assert_eq!(expired.expect("the target works"), 2);
+}
+
+#[tokio::test]
 async fn another_format_is_refused() {
     let fixture = Fixture::new();
     let old = fixture.folder.path().join("manifest.json");
