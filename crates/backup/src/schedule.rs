@@ -213,12 +213,14 @@ impl<H: ScheduleHost> Worker<H> {
         let began = Instant::now();
         let created = create(cluster, &target, &self.keys, CreateOptions::default()).await;
         // The target may have failed because it is full. Old backups are therefore deleted even
-        // now, so that an operator can free space by shortening the retention.
+        // now, so that an operator can free space by shortening the retention. If that fails too,
+        // the status still shows why the backup has failed.
         if let (Err(BackupError::Target { .. }), Some(newest)) = (&created, newest_complete)
-            && !cluster.survey().await?.awaits_operator()
+            && cluster.survey().await.is_ok_and(|survey| !survey.awaits_operator())
             && target.expire(&newest, self.schedule.keep).await.is_ok_and(|expired| expired > 0)
+            && let Err(error) = target.sweep(&self.keys).await
         {
-            target.sweep(&self.keys).await?;
+            tracing::warn!(%error, "cannot delete the chunks of expired backups");
         }
 
         let created = created?;
