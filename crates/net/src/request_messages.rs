@@ -110,10 +110,11 @@ impl RequestMessages {
         let read = tokio::time::timeout(timeout, async {
             let first = messages.next().await.ok_or(BodyError::Incomplete)??;
             // Dropping the body before its end would reset the stream.
-            if messages.next().await.is_some() {
-                return Err(BodyError::TooLarge);
+            match messages.next().await {
+                None => Ok(first),
+                Some(Ok(_)) => Err(BodyError::TooLarge),
+                Some(Err(error)) => Err(error),
             }
-            Ok(first)
         });
         read.await.unwrap_or(Err(BodyError::Incomplete))
     }
@@ -301,6 +302,23 @@ mod tests {
             let mut messages = messages(&bytes, &budget);
             assert_eq!(messages.next().await.and_then(Result::err), Some(error));
             assert!(messages.next().await.is_none() && budget.used_bytes() == 0);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_call_that_breaks_off_after_its_message_is_incomplete() {
+        for (rest, error) in [
+            (Err(std::io::Error::other("reset")), BodyError::Incomplete),
+            (Ok(frame(1)), BodyError::TooLarge),
+        ] {
+            let body = Body::from_stream(futures::stream::iter([Ok(frame(1)), rest]));
+            let limits = MessageLimits {
+                budget: Budget::new(usize::MAX),
+                message_type: None,
+                max_bytes: 100,
+                timeout: Duration::from_secs(30),
+            };
+            assert_eq!(RequestMessages::read_one(body, limits).await.err(), Some(error));
         }
     }
 }
