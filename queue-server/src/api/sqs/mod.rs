@@ -464,19 +464,10 @@ impl Sqs {
             KeyError::SessionExpired => SqsErrorKind::ExpiredToken
                 .because("The security token included in the request is expired"),
             KeyError::NotReady => ServiceError::from(error).into(),
-            _ => self.unknown_key(),
+            _ => SqsError::unknown_key(),
         })?;
         signature.check_claims(parts)?;
         Ok(Some(signature))
-    }
-
-    /// The error for an unknown key id. A node that has just started may not have the key pairs
-    /// yet, and then returns 503, because SDKs retry after 503 but not after 403.
-    fn unknown_key(&self) -> SqsError {
-        if self.service.node().has_current_directory() {
-            return SqsError::unknown_key();
-        }
-        SqsErrorKind::ServiceUnavailable.because("The node is not ready. Try again.")
     }
 
     /// Verifies the signature, and then its time.

@@ -181,12 +181,21 @@ impl KeyRing {
     /// it reads a request's body.
     pub(crate) fn check_id(&self, id: &str) -> Result<(), KeyError> {
         if Session::is_token(id) {
-            return self.verify_token(id).map(drop);
+            return self.verify_token(id).map(drop).map_err(|error| self.unless_behind(error));
         }
 
         // The id of a role authenticates nobody.
-        let is_role = self.with_pair(id, |pair, _| pair.trust.is_some())?;
-        if is_role { Err(KeyError::Unknown) } else { Ok(()) }
+        let is_role = self.with_pair(id, |pair, _| pair.trust.is_some());
+        if is_role.map_err(|error| self.unless_behind(error))? {
+            return Err(KeyError::Unknown);
+        }
+        Ok(())
+    }
+
+    /// Turns `Unknown` into `NotReady` if this node may not have the key pair yet. Clients retry
+    /// after the latter, but give up after the former.
+    fn unless_behind(&self, error: KeyError) -> KeyError {
+        if error == KeyError::Unknown && self.may_be_behind() { KeyError::NotReady } else { error }
     }
 
     /// Checks that a valid secret of a role has signed this token, and that the session has not ended.
@@ -258,7 +267,8 @@ impl KeyRing {
         }
 
         if Session::is_token(id) {
-            let VerifiedSession { session, role_secret, secret } = self.verify_token(id)?;
+            let VerifiedSession { session, role_secret, secret } =
+                self.verify_token(id).map_err(|error| self.unless_behind(error))?;
             if !is_proof(&secret) {
                 return Err(KeyError::WrongSecret);
             }
@@ -425,7 +435,7 @@ mod tests {
         let keys = Arc::new(KeyRing::new(Arc::clone(node), None, false, 0));
         assert_eq!(check(&keys, "AKIDx", "s"), Some(KeyError::NotReady));
         node.open_shards(&config).await.expect("the shards open");
-        assert_eq!(check(&keys, "AKIDx", "s"), Some(KeyError::Unknown));
+        assert_eq!(check(&keys, "AKIDx", "s"), Some(KeyError::NotReady), "it has no data key yet");
     }
 
     #[test]
