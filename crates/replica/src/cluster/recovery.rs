@@ -17,8 +17,8 @@ use tokio::time::{sleep, timeout};
 use crate::limits::MAX_STORE_IDS;
 use crate::node::RaftNode;
 use crate::shard::{
-    MemberError, ProposeError, RecoveryPlan, ShardControl, ShardError, ShardStatus, lacks_replica,
-    membership_of,
+    MemberError, PeerReplica, ProposeError, RecoveryPlan, ShardControl, ShardError, ShardStatus,
+    replica_at,
 };
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ const OPEN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub enum EmptyShard {
     /// It fails.
     Refuse,
-    /// The shard begins again without data, unless another node has some.
+    /// The shard begins again without data, unless another node may have some.
     Abandon,
 }
 
@@ -91,10 +91,7 @@ impl RaftNode {
                     let text = format!("node {} has no data of shard {}", self.node(), id.0);
                     return Err(MemberError::Invalid(text));
                 }
-                if let Some(node) = self.find_member(id, &lost).await {
-                    let text = format!("node {node} has a replica of shard {}", id.0);
-                    return Err(MemberError::Invalid(text));
-                }
+                self.check_no_survivor(id, &lost).await?;
                 self.open_empty(id).await?
             }
         };
@@ -122,23 +119,41 @@ impl RaftNode {
         let transport = &*self.shards.transport;
         let answers = others.iter().map(|member| async move {
             transport.register_peer(member.node, &member.address);
-            let is_former = lacks_replica(transport, shard, &member.address).await;
-            if is_former { Some(member.node) } else { None }
+            let answer = replica_at(transport, shard, &member.address).await;
+            if answer == PeerReplica::Absent { Some(member.node) } else { None }
         });
         join_all(answers).await.into_iter().flatten().collect()
     }
 
-    /// Another node that is not lost, and answers as a member of the shard.
-    async fn find_member(&self, id: ShardId, lost: &BTreeSet<u64>) -> Option<u64> {
+    /// Fails unless every other node that is not lost answers that it is no member of the shard.
+    async fn check_no_survivor(
+        &self,
+        id: ShardId,
+        lost: &BTreeSet<u64>,
+    ) -> Result<(), MemberError> {
+        let given_up = self.given_up_nodes();
         let mut others = self.nodes();
-        others.retain(|node, _| *node != self.node() && !lost.contains(node));
+        others.retain(|node, _| {
+            *node != self.node() && !lost.contains(node) && !given_up.contains(node)
+        });
 
         let transport = &*self.shards.transport;
         let answers = others.iter().map(|(node, address)| async move {
             transport.register_peer(*node, address);
-            membership_of(transport, id, address).await.map(|_| *node)
+            (*node, replica_at(transport, id, address).await)
         });
-        join_all(answers).await.into_iter().flatten().next()
+
+        for (node, answer) in join_all(answers).await {
+            let text = match answer {
+                PeerReplica::Absent | PeerReplica::NonMember => continue,
+                PeerReplica::Member => format!("node {node} has a replica of shard {}", id.0),
+                PeerReplica::Unknown => {
+                    format!("node {node} does not answer, and may have a replica of shard {}", id.0)
+                }
+            };
+            return Err(MemberError::Invalid(text));
+        }
+        Ok(())
     }
 
     /// Makes the hosting task open the shard, as if a leader had sent entries for it, and waits for that.

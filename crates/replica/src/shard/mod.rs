@@ -50,7 +50,9 @@ pub use membership::{MemberChange, MemberError};
 pub(crate) use open::ShardSetup;
 pub use outbox_relay::OutboxStreamStatus;
 pub(crate) use outbox_relay::{DELIVER_TIMEOUT, OutboxSink};
-pub(crate) use peer_queries::{exchange_clocks, hello_members, lacks_replica, membership_of};
+pub(crate) use peer_queries::{
+    PeerReplica, exchange_clocks, hello_members, membership_of, replica_at,
+};
 pub(crate) use proposer::ProposalResult;
 pub(crate) use recovery::RecoveryPlan;
 pub(crate) use status::ShardControl;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tercet_machine::{Layout as _, Machine, ShardId};
 
+use super::errors::ShardError;
 use super::handle::RaftGroup;
 use crate::cluster_clock::{ClockReport, ClusterClock};
 use crate::net::{
@@ -65,20 +66,39 @@ pub(crate) async fn membership_of(
     MembershipInfo::from_bytes(&body.await.ok()?).ok()
 }
 
-/// Whether the node at `address` answers that it has no open replica of the shard. A node that is
-/// still starting gives the same answer.
-pub(crate) async fn lacks_replica(
+/// What another node has of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PeerReplica {
+    /// It has no replica.
+    Absent,
+    /// It has a replica that does not count itself as a member, such as an empty one.
+    NonMember,
+    /// It has the replica of a member.
+    Member,
+    /// It has not answered in time, or cannot tell.
+    Unknown,
+}
+
+/// Asks the node at `address` what it has of the shard.
+pub(crate) async fn replica_at(
     transport: &dyn Transport,
     shard: ShardId,
     address: &str,
-) -> bool {
+) -> PeerReplica {
     let request = Request::MembershipInfo.encode(shard);
     let response = transport.call(ConnectionClass::Control, address, request);
     let Ok(Ok(response)) = tokio::time::timeout(MEMBERSHIP_TIMEOUT, response).await else {
-        return false;
+        return PeerReplica::Unknown;
     };
 
-    matches!(read_response(response), Err(ResponseError::NotOpen(_)))
+    match read_response(response) {
+        Ok(_) => PeerReplica::Member,
+        Err(ResponseError::NotOpen(_)) => PeerReplica::Absent,
+        Err(ResponseError::Remote(text)) if text == ShardError::NonMember.to_string() => {
+            PeerReplica::NonMember
+        }
+        Err(_) => PeerReplica::Unknown,
+    }
 }
 
 /// Exchanges clock reports with the node at `address`. Each side adopts the other's time if that is more

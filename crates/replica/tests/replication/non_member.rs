@@ -9,8 +9,8 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tercet_machine::{RequestId, ShardId};
 use tercet_replica::{
-    ErrorClass, Leader, LeaderMessage, LeaderRequest, MemberChange, MemberError, NoResponse,
-    RaftGroup, RaftNode, Retries,
+    EmptyShard, ErrorClass, Leader, LeaderMessage, LeaderRequest, MemberChange, MemberError,
+    NoResponse, RaftGroup, RaftNode, Retries,
 };
 use tercet_wait::{Wait, lazy};
 use tokio::time::sleep;
@@ -94,6 +94,25 @@ async fn move_replica(cluster: &LoopbackCluster, from: u64, to: u64) {
     change_members(cluster, MemberChange::Add { node: to, address: cluster.address(to) }).await;
     change_members(cluster, MemberChange::Promote { node: to }).await;
     change_members(cluster, MemberChange::Remove { node: from }).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shard_is_not_abandoned_while_a_survivor_is_silent() {
+    let mut cluster = LoopbackCluster::start_with_directory(4, 1).await;
+    let has_members = || Some(holders(&cluster, SHARD)).filter(|nodes| nodes.len() == 3);
+    let mut lost = wait_for("the shard has its members", has_members).await;
+    let outsider = (1..=4).find(|node| !lost.contains(node)).expect("a non-member");
+    propose(&cluster, outsider, SHARD, &write(1, 1)).await;
+    for node in &lost {
+        cluster.stop(*node).await;
+    }
+    let survivor = lost.pop_first().expect("a member");
+
+    let node = &cluster.nodes[&outsider].replica;
+    let abandoned = node.recover_shard(SHARD, lost, EmptyShard::Abandon).await;
+    let error = abandoned.expect_err("the silent node has the data").to_string();
+    assert!(error.contains(&format!("node {survivor} does not answer")), "{error}");
+    cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
