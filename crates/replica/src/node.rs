@@ -286,6 +286,8 @@ impl RaftNode {
     /// the background. Peers remember the counter, and from then on refuse older copies of the
     /// directory.
     pub fn start_serving(&self) {
+        self.router.start_serving();
+
         let NodeMetadata { cluster_guard, store_ids, started, .. } = self.metadata.clone();
         store_ids.report_to(self.failed.clone());
 

@@ -83,6 +83,8 @@ pub(crate) struct ShardRouter {
     seed_nodes: Vec<u64>,
     forwarded_calls: RwLock<Option<Arc<dyn ForwardedCallHandler>>>,
     missing: MissingShards,
+    /// Whether all stored replicas are open. False while the node starts, and once it stops.
+    has_all_shards: AtomicBool,
     closed: watch::Sender<bool>,
     cluster_guard: Arc<ClusterGuard>,
     level: Arc<ClusterLevel>,
@@ -142,6 +144,11 @@ impl ShardRouter {
         self.shards.write().insert(shard, handler);
     }
 
+    /// Records that all stored replicas are open, so a shard that is missing has no data here.
+    pub(crate) fn start_serving(&self) {
+        self.has_all_shards.store(true, Ordering::SeqCst);
+    }
+
     /// See [`MissingShards`].
     pub(crate) fn missing_shards(&self) -> broadcast::Receiver<ShardId> {
         self.missing.0.subscribe()
@@ -162,6 +169,10 @@ impl ShardRouter {
         match request {
             // An error would leave the outcome unknown.
             Request::Propose { .. } => return Ok(ProposeResponse::NotLeader.to_bytes()),
+            // A recovery takes `NotOpen` to mean that this node has no data of the shard.
+            Request::MembershipInfo if !self.has_all_shards.load(Ordering::SeqCst) => {
+                return Err(ShardError::Protocol("this node is starting or stopping"));
+            }
             Request::Append(_) | Request::SnapshotOffer { .. }
                 if self.missing.0.receiver_count() > 0 =>
             {
@@ -189,6 +200,7 @@ impl ShardRouter {
     /// arrived during its shutdown, and the server would wait for it. The handler of forwarded
     /// calls stays, so that it can answer later ones as not applied.
     pub(crate) fn close(&self) {
+        self.has_all_shards.store(false, Ordering::SeqCst);
         self.shards.write().clear();
         self.closed.send_replace(true);
     }
@@ -513,6 +525,18 @@ mod tests {
             tokio::time::timeout(2 * REFUSAL_DELAY, of_member).await.is_err(),
             "it is passed on"
         );
+    }
+
+    #[tokio::test]
+    async fn a_starting_or_stopped_node_does_not_deny_having_a_replica() {
+        let starting = Arc::new(ShardRouter::default());
+        let stopped = router_with_silent_shard();
+        stopped.close();
+
+        for router in [starting, stopped] {
+            let answer = read_response(router.call(Request::MembershipInfo.encode(SHARD)).await);
+            assert!(matches!(answer, Err(ResponseError::Remote(_))), "{answer:?}");
+        }
     }
 
     #[tokio::test]
