@@ -64,8 +64,7 @@ impl RaftNode {
     ///
     /// # Errors
     /// `Invalid` if this node has no usable data of the shard, or if the remaining voters are a
-    /// majority. In the second case this node has given up the `lost` nodes anyway. After `Unknown`
-    /// the shard may have been recovered.
+    /// majority. After `Unknown` the shard may have been recovered.
     pub async fn recover_shard(
         &self,
         id: ShardId,
@@ -96,10 +95,12 @@ impl RaftNode {
             }
         };
 
+        let mut gone = self.former_members(&*replica, &lost).await;
+        gone.extend(&lost);
+        replica.check_recovery(&gone)?;
+
         self.give_up_nodes(&lost)?;
         let address = self.nodes().remove(&self.node()).unwrap_or_default();
-        let mut gone = self.former_members(&*replica, &lost).await;
-        gone.extend(lost);
         replica.recover(RecoveryPlan { gone, address, shard_count }).await?;
 
         // The only voter must be able to lead.

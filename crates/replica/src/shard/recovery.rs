@@ -39,12 +39,30 @@ pub(crate) struct RecoveryPlan {
     pub shard_count: u32,
 }
 
-/// Fails if the voters that are not gone are a majority. A repeated call is safe, but makes the
-/// state machine skip another range of ids.
+/// Fails if the voters that are not `gone` are a majority, unless this node is the only voter.
+pub(super) fn check<M: Machine>(
+    shard: &RaftGroup<M>,
+    gone: &BTreeSet<u64>,
+) -> Result<(), MemberError> {
+    let metrics = shard.0.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let voter_sets = metrics.membership_config.membership().get_joint_config();
+
+    if keeps_majority(voter_sets, gone) && *voter_sets != [BTreeSet::from([shard.0.node])] {
+        let text = "the voters that are not lost are a majority; start them";
+        return Err(MemberError::Invalid(text.to_owned()));
+    }
+    Ok(())
+}
+
+/// Fails as [`check`] does. A repeated call is safe, but makes the state machine skip another range
+/// of ids.
 pub(super) async fn recover<M: Machine>(
     shard: &RaftGroup<M>,
     plan: RecoveryPlan,
 ) -> Result<(), MemberError> {
+    check(shard, &plan.gone)?;
+
     let (former, former_term) = {
         let metrics = shard.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -52,13 +70,6 @@ pub(super) async fn recover<M: Machine>(
     };
 
     let voters = BTreeSet::from([shard.0.node]);
-    if keeps_majority(former.get_joint_config(), &plan.gone)
-        && *former.get_joint_config() != [voters.clone()]
-    {
-        let text = "the voters that are not lost are a majority; start them";
-        return Err(MemberError::Invalid(text.to_owned()));
-    }
-
     let others = former.nodes().filter(|(node, _)| !plan.gone.contains(node));
     let mut nodes: BTreeMap<_, _> = others.map(|(node, member)| (*node, member.clone())).collect();
     nodes.entry(shard.0.node).or_insert(BasicNode { addr: plan.address });

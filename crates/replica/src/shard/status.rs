@@ -174,6 +174,8 @@ pub(crate) trait ShardControl: OutboxSink {
         proposal: &'a EncodedProposal,
         time_limit: Duration,
     ) -> BoxFuture<'a, Option<ProposalResult>>;
+    /// Fails if the shard needs no recovery without the `gone` nodes.
+    fn check_recovery(&self, gone: &BTreeSet<u64>) -> Result<(), MemberError>;
     fn recover(&self, plan: RecoveryPlan) -> BoxFuture<'_, Result<(), MemberError>>;
     /// Describes what happens when a restored shard is activated. Users know that step as a "release".
     fn describe_activation(&self) -> Result<Vec<String>, ShardError>;
@@ -451,6 +453,10 @@ impl<M: Machine> ShardControl for RaftGroup<M> {
         let mut tasks = self.0.tasks.lock();
         tasks.retain(|task| !task.is_finished());
         tasks.push(tercet_runtime::spawn(task));
+    }
+
+    fn check_recovery(&self, gone: &BTreeSet<u64>) -> Result<(), MemberError> {
+        recovery::check(self, gone)
     }
 
     fn recover(&self, plan: RecoveryPlan) -> BoxFuture<'_, Result<(), MemberError>> {

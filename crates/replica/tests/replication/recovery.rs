@@ -93,6 +93,19 @@ async fn shard_with_a_majority_is_not_recovered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refused_recovery_gives_up_no_node() {
+    let cluster = LoopbackCluster::start(1).await;
+    cluster.propose(FIRST, &write(1, 1)).await.expect("the proposal is applied");
+    cluster.converge(FIRST).await;
+
+    let replica = &cluster.nodes[&SURVIVOR].replica;
+    let refused = replica.recover_shard(FIRST, [1].into(), EmptyShard::Refuse).await;
+    assert!(matches!(refused, Err(MemberError::Invalid(_))), "{refused:?}");
+    assert_eq!(replica.given_up_nodes(), BTreeSet::new());
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recovered_shard_keeps_its_data_and_accepts_new_members() {
     let mut cluster = cluster_after_majority_loss().await;
     let (first, second) = (recover(&cluster, FIRST).await, recover(&cluster, SECOND).await);
