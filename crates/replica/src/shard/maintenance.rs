@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::handle::RaftGroup;
 use super::peer_queries::exchange_clocks;
+use super::restart::needs_restart;
 use super::retention::Retention;
 use crate::clock::ShardTime;
 use crate::limits::KEEP_ALIVE_INTERVAL_MS;
@@ -34,8 +35,13 @@ const SYNCHRONIZE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs on every replica until Raft stops.
 pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
-    let mut next_comparison_at = Instant::now();
+    // This outlives a panic, so that the log is purged even if the timers panic in every round.
     let mut retention = Retention::default();
+    while needs_restart(&shard, "maintenance", Box::pin(maintain(&shard, &mut retention))).await {}
+}
+
+async fn maintain<M: Machine>(shard: &RaftGroup<M>, retention: &mut Retention) {
+    let mut next_comparison_at = Instant::now();
     let mut metrics = shard.0.raft.server_metrics();
     let mut applied = shard.applied_index();
     let mut is_leader = false;
@@ -67,7 +73,7 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
             return;
         }
 
-        retention.run_due(&shard).await;
+        retention.run_due(shard).await;
 
         // The role is read from the server metrics, which wake this task. openraft updates its
         // other metrics a moment later, so they could still show the old role.
@@ -75,27 +81,27 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
         is_idle = false;
         if !is_leader {
             shard.0.clock.set_running(false);
-            learn_time(&shard).await;
+            learn_time(shard).await;
             continue;
         }
 
-        if !shard.0.clock.is_running() && !start_clock(&shard).await {
+        if !shard.0.clock.is_running() && !start_clock(shard).await {
             continue;
         }
-        if needs_comparison(&shard) && Instant::now() >= next_comparison_at {
-            synchronize_clock(&shard).await;
+        if needs_comparison(shard) && Instant::now() >= next_comparison_at {
+            synchronize_clock(shard).await;
             next_comparison_at = Instant::now() + SYNCHRONIZE_INTERVAL;
         }
         shard.0.clock.set_running(true);
-        record_time(&shard).await;
+        record_time(shard).await;
 
         let is_unchanged = !applied.borrow_and_update().has_changed();
         let are_timers_stopped = shard.is_restored() && !M::RUNS_TIMERS_BEFORE_ACTIVATION;
         is_idle = are_timers_stopped
             || !shard.is_active_leader()
-            || (is_unchanged && !expires_soon(&shard));
+            || (is_unchanged && !expires_soon(shard));
         if !is_idle {
-            propose_due(&shard).await;
+            propose_due(shard).await;
         }
     }
 }

@@ -31,6 +31,7 @@ mod recovery;
 mod rejoin_check;
 mod removal;
 mod repair;
+mod restart;
 mod retention;
 mod rpc_handler;
 mod status;

@@ -29,7 +29,7 @@ use super::rpc_handler::RpcHandler;
 use super::write_pause::InFlightSlots;
 use super::{
     fast_failover, feature_level, halt, heartbeat, maintenance, outbox_relay, recovery, removal,
-    repair,
+    repair, restart,
 };
 use crate::clock::MachineClock;
 use crate::cluster_clock::ClusterClock;
@@ -181,21 +181,27 @@ impl ShardSetup {
     }
 
     fn spawn_tasks<M: Machine>(&self, shard: &RaftGroup<M>) -> [tokio::task::JoinHandle<()>; 9] {
-        let sink = &self.outbox_sink;
+        let is_placed = self.outbox_sink.is_placed(self.id);
+        let relay_sink = Arc::clone(&self.outbox_sink);
+        let removal_sink = Arc::clone(&self.outbox_sink);
+        let nodes = self.nodes.clone();
         [
-            tercet_runtime::spawn(heartbeat::run(shard.clone())),
-            tercet_runtime::spawn(health::run(shard.clone())),
+            restart::spawn(shard, "heartbeat", heartbeat::run),
+            restart::spawn(shard, "health", health::run),
+            // This task restarts itself.
             tercet_runtime::spawn(maintenance::run(shard.clone())),
-            tercet_runtime::spawn(fast_failover::run(shard.clone())),
-            tercet_runtime::spawn(repair::run(shard.clone())),
-            tercet_runtime::spawn(feature_level::run(shard.clone(), sink.is_placed(self.id))),
-            tercet_runtime::spawn(halt::run(shard.clone())),
-            tercet_runtime::spawn(outbox_relay::run(shard.clone(), Arc::clone(sink))),
-            tercet_runtime::spawn(removal::run(
-                shard.clone(),
-                self.nodes.clone(),
-                Arc::clone(sink),
-            )),
+            restart::spawn(shard, "fast failover", fast_failover::run),
+            restart::spawn(shard, "repair", repair::run),
+            restart::spawn(shard, "feature level", move |shard| {
+                feature_level::run(shard, is_placed)
+            }),
+            restart::spawn(shard, "halt", halt::run),
+            restart::spawn(shard, "outbox relay", move |shard| {
+                outbox_relay::run(shard, Arc::clone(&relay_sink))
+            }),
+            restart::spawn(shard, "removal", move |shard| {
+                removal::run(shard, nodes.clone(), Arc::clone(&removal_sink))
+            }),
         ]
     }
 

@@ -1,11 +1,15 @@
 //! A panic while an entry is applied halts one shard, or one replica, and nothing else. A halted
 //! replica applies no further entries until it gets a snapshot or a fixed release.
 
-use tercet_machine::{RequestId, ShardId};
-use tercet_replica::{ProposeError, ReadError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use tercet_machine::{RequestId, RowSource, ShardId, StoreFailure, TimestampMs};
+use tercet_replica::{ProposeError, ReadError, TimerSource};
+use tercet_wait::Wait;
 
 use crate::loopback::{DEADLINE, LoopbackCluster, wait_for, write};
-use crate::register::Command;
+use crate::register::{Command, Register};
 
 const SHARD: ShardId = ShardId(1);
 const OTHER_SHARD: ShardId = ShardId(2);
@@ -129,6 +133,43 @@ async fn single_panicking_replica_resumes_from_a_snapshot() {
         wait_for("the replica has installed a snapshot", has_resumed).await;
         cluster.propose(SHARD, &write(2, number)).await.expect("the shard serves");
         cluster.converge(SHARD).await;
+    }
+    cluster.stop_all().await;
+}
+
+/// Counts its calls, and panics in the first.
+struct PanicsOnce(Arc<AtomicU32>);
+
+impl TimerSource<Register> for PanicsOnce {
+    fn next_command(
+        &self,
+        _: &Register,
+        _: &dyn RowSource,
+        _: TimestampMs,
+    ) -> Result<Option<Command>, StoreFailure> {
+        let earlier_calls = self.0.fetch_add(1, Ordering::SeqCst);
+        assert!(earlier_calls > 0, "a planted assertion");
+        Ok(None)
+    }
+
+    fn confirm(&self) {}
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn timers_run_again_after_a_panic() {
+    let cluster = start().await;
+    let mut calls = Vec::new();
+    for node in cluster.nodes.values() {
+        let count = Arc::new(AtomicU32::new(0));
+        node.shards[&SHARD].set_timer_source(Box::new(PanicsOnce(Arc::clone(&count))));
+        calls.push(count);
+    }
+
+    // A leader looks for expired timers after each write.
+    let wait = Wait::up_to(DEADLINE);
+    while calls.iter().all(|count| count.load(Ordering::SeqCst) < 2) {
+        cluster.apply_once(SHARD, &write(1, 2)).await;
+        wait.sleep("no leader looks for expired timers after its panic").await;
     }
     cluster.stop_all().await;
 }
