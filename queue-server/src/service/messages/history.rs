@@ -351,7 +351,8 @@ async fn rewind_in_rounds(
             Err(error) => return Err(error),
         }
 
-        if is_last_round {
+        // Any other round carries only a used id, and has got the reply of the complete rewind.
+        if is_last_round || round_request != RequestId::NONE {
             return Ok(());
         }
         from = next;
