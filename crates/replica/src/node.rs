@@ -135,6 +135,8 @@ pub struct RaftNode {
     pub(crate) is_stopping: tokio::sync::RwLock<bool>,
     /// See [`Self::not_ready_reasons`].
     pub(crate) was_ready: AtomicBool,
+    /// Whether the data directory has the marker `DRAINED`.
+    is_drained: AtomicBool,
     /// See [`Self::expect_timer_sources`].
     expects_timer_sources: AtomicBool,
     /// Receives the reason when the node fails. See [`Self::failed`].
@@ -163,6 +165,7 @@ impl RaftNode {
 
         undo_interrupted_restore(&config.data_dir)?;
         check_complete(&config.data_dir)?;
+        let is_drained = config.data_dir.join(DRAINED).try_exists()?;
         let identity = IdentityFile::open(&config.data_dir, config.node, config.max_feature_level)?;
         let store_ids = Arc::new(StoreIds::open(&config.data_dir, config.node)?);
 
@@ -225,6 +228,7 @@ impl RaftNode {
             shards,
             is_stopping: tokio::sync::RwLock::default(),
             was_ready: AtomicBool::new(false),
+            is_drained: AtomicBool::new(is_drained),
             expects_timer_sources: AtomicBool::new(false),
             failed: watch::Sender::new(None),
             scrubber,
@@ -542,7 +546,7 @@ impl RaftNode {
     /// Whether an operator has drained this node, so that it leads no shard.
     #[must_use]
     pub fn is_drained(&self) -> bool {
-        self.config.data_dir.join(DRAINED).exists()
+        self.is_drained.load(Ordering::SeqCst)
     }
 
     /// Drains or undrains this node. A drained node transfers all its leaderships and takes no new
@@ -553,12 +557,12 @@ impl RaftNode {
     /// Fails if the change cannot be stored durably. The running replicas are then unchanged, but
     /// the next start may see either state, so repeat the call.
     pub async fn drain(&self, is_drained: bool) -> Result<(), io::Error> {
-        let was_drained = self.is_drained();
         if is_drained {
             create_marker(&self.config.data_dir, DRAINED)?;
         } else {
             remove_marker(&self.config.data_dir, DRAINED)?;
         }
+        let was_drained = self.is_drained.swap(is_drained, Ordering::SeqCst);
 
         let shards = self.shards.all();
         for shard in &shards {

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tercet_machine::ShardId;
+use tercet_replica::StartError;
 use tokio::time::sleep;
 
 use crate::loopback::{LoopbackCluster, wait_for, write};
@@ -71,5 +72,17 @@ async fn leaders_spread_out_again_after_a_restart_and_an_undrain() {
 
     replica.drain(false).await.expect("undrained");
     wait_for("node 3 leads its shard again", || leads(3, 2).then_some(())).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_cannot_tell_whether_it_is_drained_does_not_start() {
+    let mut cluster = LoopbackCluster::start(1).await;
+    cluster.stop(3).await;
+    let marker = cluster.data_dir(3).join("DRAINED");
+    std::os::unix::fs::symlink(&marker, &marker).expect("a link to itself is made");
+
+    let started = cluster.try_restart_when_free(3).await;
+    assert!(matches!(started, Err(StartError::DataDir(_))), "{started:?}");
     cluster.stop_all().await;
 }
