@@ -134,14 +134,14 @@ impl PendingCredits {
         }
 
         if self.settle(payer, missing_fen).await? < missing_fen {
-            return Err(Failure::NotApplied("the payer's credits are not booked yet".to_owned()));
+            return Err(credits_not_booked());
         }
         Ok(())
     }
 
     /// Books pending credits of a payer until the balance covers `fen` or no credits are left.
     /// `refused_at` is when the payment was refused for insufficient funds; the balance is read
-    /// from a state that is at least that recent. Errors: `NotApplied`.
+    /// from a state that is at least that recent. Errors: `NotApplied` if that takes too long.
     pub(crate) async fn settle_for_payment(
         &self,
         payer: AccountId,
@@ -156,8 +156,15 @@ impl PendingCredits {
         let available = read.await?.map_or(0, |account| account.available().0);
 
         let missing_fen = fen.saturating_sub(available);
-        if missing_fen > 0 {
-            self.settle(payer, missing_fen).await?;
+        if missing_fen <= 0 || self.settle(payer, missing_fen).await? >= missing_fen {
+            return Ok(());
+        }
+
+        let read = shard.read_linearizable(|state| LedgerView::over(state.rows).account(key));
+        let Some(account) = read.await? else { return Ok(()) };
+        let has_pending = account.customer().is_some_and(|customer| customer.pending_credits > 0);
+        if has_pending && account.available().0 < fen {
+            return Err(credits_not_booked());
         }
         Ok(())
     }
@@ -241,4 +248,9 @@ impl PendingCredits {
             tracing::debug!(%failure, "cannot remove a pending credit from the index");
         }
     }
+}
+
+/// The failure of a payment whose pending credits could not be booked in time.
+pub(super) fn credits_not_booked() -> Failure {
+    Failure::NotApplied("the payer's credits are not booked yet".to_owned())
 }

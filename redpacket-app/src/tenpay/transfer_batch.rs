@@ -22,6 +22,7 @@ use crate::failure::{Failure, RequestError, after_commit};
 use crate::limits::{COMMAND_TIMEOUT, MAX_CONCURRENT_PAYERS, PENDING_CREDITS_TIMEOUT};
 use crate::sets::{SetCall, SetShards, Sets};
 use crate::tenpay::Tenpay;
+use crate::tenpay::pending_credits::credits_not_booked;
 
 /// Whether the transfer is linked to the next one, and the transfer. Linked transfers form a
 /// *chain*, which is booked completely or not at all.
@@ -247,8 +248,8 @@ fn underfunded_chains(transfers: &[LinkedTransfer], answers: &[TimedResult]) -> 
     indexes
 }
 
-/// Books pending credits until each payer's balance covers the amount in `owed`. Gives up without
-/// an error after `PENDING_CREDITS_TIMEOUT`.
+/// Books pending credits until each payer's balance covers the amount in `owed`, or none are left.
+/// Errors: `NotApplied` if they are not booked within `PENDING_CREDITS_TIMEOUT`.
 async fn book_pending(tenpay: &Tenpay, owed: BTreeMap<AccountId, i64>) -> Result<(), Failure> {
     let refused_at = Instant::now();
     let payers = owed
@@ -256,7 +257,7 @@ async fn book_pending(tenpay: &Tenpay, owed: BTreeMap<AccountId, i64>) -> Result
         .map(|(payer, fen)| tenpay.pending.settle_for_payment(payer, fen, refused_at));
     let booking =
         futures::stream::iter(payers).buffer_unordered(MAX_CONCURRENT_PAYERS).try_collect::<()>();
-    timeout(PENDING_CREDITS_TIMEOUT, booking).await.unwrap_or(Ok(()))
+    timeout(PENDING_CREDITS_TIMEOUT, booking).await.unwrap_or_else(|_| Err(credits_not_booked()))
 }
 
 #[cfg(test)]

@@ -169,6 +169,43 @@ async fn pending_credits_are_booked_before_a_payment_is_refused() {
     assert_audit_passes(channel).await;
 }
 
+#[tokio::test]
+async fn a_batch_is_not_refused_while_its_pending_credits_cannot_be_booked() {
+    let (node, channel) = start(&["--open-registration"]).await;
+    let phone = node.phone();
+    let mut ledger = LedgerClient::new(channel.clone());
+    let payer = OTHER_SET + 2;
+    let payee = OTHER_SET + 3;
+    fixture(&phone, &[payer, payee]).await;
+    degrade(channel, "credits=queued").await.expect("the setting is changed");
+    let spendable = open_pending_shares(&phone, &[payer]).await;
+
+    let transfer = TransferRequest {
+        id: id(0x700),
+        debit: id(payer),
+        credit: id(payee),
+        amount_fen: spendable[0],
+        ..TransferRequest::default()
+    };
+    let transfers = vec![BatchTransfer { transfer: Some(transfer), linked: false }];
+    let batch = BatchRequest { transfers, ..BatchRequest::default() };
+
+    // This ledger has the packet's escrow.
+    node.make_read_only(&[1]);
+    let status = ledger.batch(batch.clone()).await.expect_err("the share cannot be booked");
+    assert!(matches!(outcome_of(&status), Outcome::Unknown(_)), "{status}");
+
+    node.unlock();
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(POLL_INTERVAL);
+    let results = loop {
+        match ledger.batch(batch.clone()).await {
+            Ok(reply) => break reply.into_inner().results,
+            Err(status) => wait.sleep(format!("the repeat fails: {status}")).await,
+        }
+    };
+    assert_eq!(results[0].refusal, 0);
+}
+
 /// Waits until a credit for `account` has become a suspense item: money that the account cannot
 /// accept, which the ledger keeps until it is retried. Returns the item's shard and
 /// number.
