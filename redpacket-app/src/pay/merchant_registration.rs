@@ -1,7 +1,7 @@
 //! Registers a merchant: opens its account, and sets its name, addresses and keys.
 
 use redpacket_ledger::limits::MAX_WEBHOOK_URL_BYTES;
-use redpacket_ledger::{AccountId, Effect, Operation, SetMerchant};
+use redpacket_ledger::{AccountId, Effect, Operation, Refusal, SetMerchant};
 
 use crate::failure::{Failure, RequestError, after_commit};
 use crate::limits::QUEUE_SEND_TIMEOUT;
@@ -30,8 +30,7 @@ pub(crate) struct MerchantSecrets {
 /// Registers a merchant of this set, or changes its settings.
 ///
 /// Refuses: `MerchantNameInvalid`, `ReturnUrlInvalid`; as the ledger's `OpenAccount`;
-/// `WebhookUrlInvalid`. The queue checks the webhook's address after the account is opened, so that
-/// refusal may leave an empty account without a name.
+/// `WebhookUrlInvalid`.
 pub(crate) async fn register(
     pay: &Pay,
     merchant: AccountId,
@@ -50,8 +49,35 @@ pub(crate) async fn register(
         return Err(RequestError::WebhookUrlInvalid.into());
     }
 
-    pay.orders.open_merchant(merchant).await?;
+    // What may refuse comes before the first change. The queue may refuse the webhook's address.
+    // The ledger may refuse an account that exists, and opening that one changes nothing.
+    if registration.webhook_url.is_some() && !has_account(pay, merchant).await? {
+        set_webhook(pay, merchant, registration).await.map_err(after_commit)?;
+        pay.orders.open_merchant(merchant).await.map_err(after_commit)?;
+    } else {
+        pay.orders.open_merchant(merchant).await?;
+        set_webhook(pay, merchant, registration).await.map_err(after_commit)?;
+    }
     configure(pay, merchant, registration).await.map_err(after_commit)
+}
+
+async fn has_account(pay: &Pay, merchant: AccountId) -> Result<bool, Failure> {
+    match pay.tenpay.accounts.read(merchant).await {
+        Ok(_) => Ok(true),
+        Err(failure) if failure == Refusal::AccountUnknown.into() => Ok(false),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Updates the subscription, if the registration has an address. Refuses: `WebhookUrlInvalid`.
+async fn set_webhook(
+    pay: &Pay,
+    merchant: AccountId,
+    registration: &Registration,
+) -> Result<(), Failure> {
+    let Some(url) = registration.webhook_url.clone() else { return Ok(()) };
+    let generation = pay.merchant_keys.generation(merchant, false).await?;
+    pay.webhooks.set_target(&WebhookTarget { merchant, url, generation }).await
 }
 
 /// Applies a registration to an open account. A repeat completes an interrupted one.
@@ -61,12 +87,6 @@ async fn configure(
     registration: &Registration,
 ) -> Result<MerchantSecrets, Failure> {
     let keys = &pay.merchant_keys;
-
-    // The subscription comes first, because the queue may refuse the address.
-    if let Some(url) = registration.webhook_url.clone() {
-        let generation = keys.generation(merchant, false).await?;
-        pay.webhooks.set_target(&WebhookTarget { merchant, url, generation }).await?;
-    }
 
     let name = if registration.name.is_empty() { None } else { Some(registration.name.clone()) };
     let change = Operation::SetMerchant(SetMerchant {

@@ -44,6 +44,8 @@ const ORDER_PAID: u16 = LEDGER_ERRORS + 47;
 const ORDER_CLOSED: u16 = LEDGER_ERRORS + 48;
 const ORDER_UNPAID: u16 = LEDGER_ERRORS + 49;
 const REFUND_TOO_LARGE: u16 = LEDGER_ERRORS + 50;
+/// The ledger's own API adds no offset.
+const ACCOUNT_UNKNOWN: u16 = 20;
 // Error numbers of the payment API itself.
 const BAD_TOKEN: u16 = 20_004;
 const WEBHOOK_URL_INVALID: u16 = 20_052;
@@ -299,6 +301,11 @@ async fn check_webhook_settings(app: &AppConnections) {
     let mut endpoint = WebhookReceiver::listen(500).await;
     let invalid = Shop::register(app, MERCHANT, Some("ftp://host"), false).await;
     assert_eq!(invalid.err(), Some(WEBHOOK_URL_INVALID));
+    let account = app.call(|node| async move {
+        LedgerClient::new(node).get_account(account_request(MERCHANT)).await
+    });
+    assert_eq!(account.await.err(), Some(ACCOUNT_UNKNOWN), "the refusal has opened no account");
+
     let former = Shop::open(app, MERCHANT, &endpoint.url).await;
     former.place_order("retried", 1, 1).await.expect("place the order");
     let first = endpoint.next().await;
