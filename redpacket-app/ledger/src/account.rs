@@ -256,7 +256,7 @@ impl Account {
 
     /// Checks that a credit of `amount` stays within the account's own limit. Refuses:
     /// `MaxBalanceExceeded`.
-    pub(crate) fn check_max_balance(&self, amount: Fen) -> Result<(), Refusal> {
+    pub fn check_max_balance(&self, amount: Fen) -> Result<(), Refusal> {
         let Some(customer) = self.customer() else { return Ok(()) };
         let has_limit = customer.max_balance > Fen::ZERO;
 

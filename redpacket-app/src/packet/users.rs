@@ -1,5 +1,6 @@
 //! The users of a set.
 
+use redpacket_ledger::Fen;
 use redpacket_packets::{Command, Refusal, UserId, read};
 
 use crate::failure::{self, Failure, after_commit};
@@ -9,8 +10,8 @@ use crate::sets::{SetCall, SetShards};
 
 impl RedPacket {
     /// Registers a user and opens a wallet with `fund_fen` in it. Refuses: as the packet command
-    /// `RegisterUser` and the ledger operation `OpenAccount`. Errors: `Unknown` if the user may
-    /// exist without a wallet. A repeat then completes the registration.
+    /// `RegisterUser` and the ledger operations `OpenAccount` and `Fund`. Errors: `Unknown` if the
+    /// user may exist without a wallet. A repeat then completes the registration.
     pub(crate) async fn register(
         &self,
         user: UserId,
@@ -18,7 +19,17 @@ impl RedPacket {
         fund_fen: i64,
     ) -> Result<(), Failure> {
         // A user is never removed or renamed, so the ledger is asked before anything is written.
-        self.tenpay.accounts.check_can_open_wallet(user).await?;
+        let wallet = self.tenpay.accounts.check_can_open_wallet(user).await?;
+        if fund_fen > 0
+            && let Some(wallet) = wallet
+            && let Err(refusal) = wallet.check_max_balance(Fen(fund_fen))
+        {
+            // If the user exists, this is a repeat, and the balance may include the funding.
+            let row = self.shards.packets.read_linearizable(|state| read::user(state.rows, user));
+            if row.await?.is_none() {
+                return Err(refusal.into());
+            }
+        }
 
         // Register the user first: the name may be refused, which would leave a funded wallet
         // without an owner.

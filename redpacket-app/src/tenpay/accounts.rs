@@ -58,11 +58,15 @@ pub(crate) struct Accounts {
 }
 
 impl Accounts {
-    /// Checks that the ledger would open the user's wallet now, and changes nothing.
+    /// Checks that the ledger would open the user's wallet now, and changes nothing. Returns the
+    /// wallet if it exists.
     ///
     /// Refuses: `AccountClosed`, `AccountDiffers`. Errors: `NotApplied` if the ledger is down or
     /// read-only, or if its disks are nearly full.
-    pub(crate) async fn check_can_open_wallet(&self, user: UserId) -> Result<(), Failure> {
+    pub(crate) async fn check_can_open_wallet(
+        &self,
+        user: UserId,
+    ) -> Result<Option<Account>, Failure> {
         let ledger = &self.shards.ledger;
         let key = AccountKey::Customer(user.account());
         let existing =
@@ -74,13 +78,15 @@ impl Accounts {
         }
         ledger.raft.check_disk_space()?;
 
-        let Some(account) = existing else { return Ok(()) };
+        let Some(account) = existing else { return Ok(None) };
         let is_in_yuan = account.currency == Currency::CNY;
         match account.customer() {
             Some(customer) if !customer.is_open() => {
                 Err(redpacket_ledger::Refusal::AccountClosed.into())
             }
-            Some(customer) if customer.kind == CustomerKind::User && is_in_yuan => Ok(()),
+            Some(customer) if customer.kind == CustomerKind::User && is_in_yuan => {
+                Ok(Some(account))
+            }
             _ => Err(redpacket_ledger::Refusal::AccountDiffers.into()),
         }
     }

@@ -7,6 +7,7 @@ use std::net::TcpStream;
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use redpacket_proto::ledger::v1::{
     AccountKind, CloseAccountRequest, FindAccountRequest, OpenAccountRequest,
+    RestrictAccountRequest,
 };
 use serde_json::{Value, json};
 use tonic::transport::{Channel, Endpoint};
@@ -129,6 +130,27 @@ async fn a_refused_registration_leaves_no_user() {
     let chat = json!({ "user": hex_id(7), "chat": hex_id(9), "name": "chat" });
     let created = node.post("/api/chats", &chat, Some(PROGRAM_CREDENTIAL));
     assert_eq!(created.status_and_code(), (404, codes::USER_UNKNOWN));
+}
+
+#[tokio::test]
+async fn a_refused_first_funding_leaves_no_user() {
+    let node = Node::start(&[]);
+    let mut ledger = ledger_client(&node);
+    let open = OpenAccountRequest { account: id(7), kind: AccountKind::User.into(), currency: 0 };
+    ledger.open_account(with_token(PROGRAM_CREDENTIAL, open)).await.expect("opened");
+    let limit = RestrictAccountRequest { account: id(7), ceiling_fen: Some(100), frozen: None };
+    ledger.restrict_account(with_token(PROGRAM_CREDENTIAL, limit)).await.expect("restricted");
+
+    let user = json!({ "user": hex_id(7), "name": "Ann", "fund_fen": 101 });
+    let registered = node.post("/api/register", &user, Some(PROGRAM_CREDENTIAL));
+    assert_eq!(registered.status_and_code().1, codes::from_ledger(codes::MAX_BALANCE_EXCEEDED));
+
+    // The name is still free to choose. The repeat finds a full wallet.
+    let user = json!({ "user": hex_id(7), "name": "Anna", "fund_fen": 100 });
+    for _ in 0..2 {
+        let registered = node.post("/api/register", &user, Some(PROGRAM_CREDENTIAL));
+        assert_eq!(registered.status_and_code(), OK);
+    }
 }
 
 #[test]
