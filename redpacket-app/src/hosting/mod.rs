@@ -12,6 +12,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use redpacket_ledger::LedgerMachine;
 use redpacket_packets::{PacketsMachine, SetId};
+use tercet_backup::Restoration;
 use tercet_machine::{Machine, ShardId};
 use tercet_replica::{RaftGroup, RaftNode, Replicas, StartError};
 use tokio::sync::watch;
@@ -33,6 +34,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct Host {
     ledgers: Replicas<LedgerMachine>,
     packets: Replicas<PacketsMachine>,
+    /// The backup from which this node was restored, if any.
+    restoration: Option<Restoration>,
 }
 
 fn is_ledger_shard(shard: ShardId) -> bool {
@@ -42,11 +45,12 @@ fn is_ledger_shard(shard: ShardId) -> bool {
 impl Host {
     /// Opens the stored replicas.
     pub(crate) async fn open(replica: &Arc<RaftNode>) -> Result<Self, StartError> {
+        let restoration = replica.restoration()?.as_deref().and_then(Restoration::parse);
         let (ledgers, packets) = tokio::try_join!(
             replica.host_shards(is_ledger_shard),
             replica.host_shards(is_packet_shard)
         )?;
-        Ok(Self { ledgers, packets })
+        Ok(Self { ledgers, packets, restoration })
     }
 
     /// Serves each set in both of whose shards this node votes, until `stop`. A learner may be far
@@ -74,7 +78,8 @@ impl Host {
                     && !shards.is_damaged()
                 {
                     served.insert(set);
-                    tasks.push(serve(&app, shards, encode, stop.clone()));
+                    let restoration = self.restoration.clone();
+                    tasks.push(serve(&app, shards, encode, restoration, stop.clone()));
                 } else {
                     is_incomplete = true;
                     self.give_up_leadership(&app.replica, set);
@@ -165,12 +170,13 @@ async fn serve(
     app: &App,
     shards: SetShards,
     encode: JournalEncoder,
+    restoration: Option<Restoration>,
     mut stop: watch::Receiver<bool>,
 ) -> SetId {
     let id = shards.id;
     let set = Arc::new(Set::new(app, Arc::new(shards)));
     let (stop_workers, workers_stop) = watch::channel(false);
-    let mut workers = workers::start(app, &set, encode, &workers_stop);
+    let mut workers = workers::start(app, &set, encode, restoration, &workers_stop);
     let served = app.sets.serve(id, set.services());
     tracing::info!(set = id.0, "serving the set");
 

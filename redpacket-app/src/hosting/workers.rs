@@ -44,6 +44,7 @@ pub(super) fn start(
     app: &App,
     set: &Set,
     encode: JournalEncoder,
+    restoration: Option<Restoration>,
     stop: &watch::Receiver<bool>,
 ) -> JoinSet<()> {
     let mut workers = Workers { tasks: JoinSet::new(), shards: &set.shards, stop };
@@ -110,8 +111,6 @@ pub(super) fn start(
         Arc::clone(&packet_creator).handle(delivery)
     }));
 
-    let restored_from = app.replica.restoration().ok().flatten();
-    let restoration = restored_from.as_deref().and_then(Restoration::parse);
     workers.tasks.spawn(queues.clone().watch(restoration, stop.clone()));
 
     let queues = queues.clone();

@@ -151,3 +151,19 @@ pub(crate) async fn start(flags: &[&str]) -> (Node, Channel) {
 pub(crate) fn id(number: u128) -> bytes::Bytes {
     bytes::Bytes::copy_from_slice(&number.to_be_bytes())
 }
+
+#[test]
+fn a_node_does_not_start_if_the_record_of_its_restore_is_damaged() {
+    let mut node = Node::start(&[]);
+    std::fs::write(node.data.path().join("RESTORED"), "no checksum").expect("the file is written");
+    node.restart(&[]);
+
+    let wait = tercet_wait::Wait::up_to(WAIT_TIMEOUT);
+    let status = loop {
+        match node.process.try_wait().expect("the process exists") {
+            Some(status) => break status,
+            None => wait.sleep_blocking("the node keeps running"),
+        }
+    };
+    assert!(!status.success(), "{status}");
+}
