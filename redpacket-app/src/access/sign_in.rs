@@ -73,7 +73,8 @@ pub(crate) async fn sign_up(
     let user = node.sets.claim_username(&username).await?;
     let set = node.sets.home::<Access>(user.set()).await?;
 
-    // The username is taken only once its user has a login. Until then, any sign-up completes it.
+    // Until the user has a login, any sign-up completes an interrupted one. If that one has stored
+    // the displayed name, it must have the same, because a user is never renamed.
     let login = set.logins.get(user).await?;
     if login.revision > 0 {
         if login.recovery_hash != recovery_hash {
