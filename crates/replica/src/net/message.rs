@@ -553,6 +553,7 @@ enum ResponseStatus {
     Success = 0,
     Failure = 1,
     NotOpen = 2,
+    NonMember = 3,
 }
 
 /// Encodes a response.
@@ -566,6 +567,11 @@ pub(crate) fn write_response(response: Result<Bytes, impl Display>) -> Bytes {
 /// Encodes the response that is decoded as [`ResponseError::NotOpen`].
 pub(crate) fn write_not_open_response(text: &str) -> Bytes {
     write_with_status(ResponseStatus::NotOpen, text.as_bytes())
+}
+
+/// Encodes the response that is decoded as [`ResponseError::NonMember`].
+pub(crate) fn write_non_member_response(text: &str) -> Bytes {
+    write_with_status(ResponseStatus::NonMember, text.as_bytes())
 }
 
 fn write_with_status(status: ResponseStatus, body: &[u8]) -> Bytes {
@@ -584,6 +590,9 @@ pub(crate) enum ResponseError {
     /// The peer has no open replica of the shard.
     #[error("{0}")]
     NotOpen(String),
+    /// The peer's replica does not count itself as a member of the shard.
+    #[error("{0}")]
+    NonMember(String),
     /// The peer has answered with another error. Only its text crosses the network.
     #[error("{0}")]
     Remote(String),
@@ -602,6 +611,9 @@ pub(crate) fn read_response(response: Bytes) -> Result<Bytes, ResponseError> {
     let text = String::from_utf8_lossy(&body).into_owned();
     if status == ResponseStatus::NotOpen as u8 {
         return Err(ResponseError::NotOpen(text));
+    }
+    if status == ResponseStatus::NonMember as u8 {
+        return Err(ResponseError::NonMember(text));
     }
     Err(ResponseError::Remote(text))
 }

@@ -21,8 +21,8 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::sleep;
 
 use super::message::{
-    AppendResult, ProposeResponse, Request, write_append_result, write_not_open_response,
-    write_response,
+    AppendResult, ProposeResponse, Request, write_append_result, write_non_member_response,
+    write_not_open_response, write_response,
 };
 use super::peer_identity::PeerIdentity;
 use crate::cluster_id::{ClusterGuard, ClusterId};
@@ -434,6 +434,7 @@ fn error_stream(error: ShardError) -> BoxStream<'static, Bytes> {
 fn write_shard_response(response: Result<Bytes, ShardError>) -> Bytes {
     match response {
         Err(error @ ShardError::NotOpen(_)) => write_not_open_response(&error.to_string()),
+        Err(error @ ShardError::NonMember) => write_non_member_response(&error.to_string()),
         response => write_response(response),
     }
 }

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tercet_machine::{Layout as _, Machine, ShardId};
 
-use super::errors::ShardError;
 use super::handle::RaftGroup;
 use crate::cluster_clock::{ClockReport, ClusterClock};
 use crate::net::{
@@ -94,9 +93,7 @@ pub(crate) async fn replica_at(
     match read_response(response) {
         Ok(_) => PeerReplica::Member,
         Err(ResponseError::NotOpen(_)) => PeerReplica::Absent,
-        Err(ResponseError::Remote(text)) if text == ShardError::NonMember.to_string() => {
-            PeerReplica::NonMember
-        }
+        Err(ResponseError::NonMember(_)) => PeerReplica::NonMember,
         Err(_) => PeerReplica::Unknown,
     }
 }
