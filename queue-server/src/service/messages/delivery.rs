@@ -59,25 +59,48 @@ pub(in crate::service) fn messages_per_reply(body_bytes: u64) -> u32 {
 ///
 /// Errors: always `Unknown`, because the messages are already leased.
 pub(super) async fn read_messages(
-    ShardLeader { service, shard }: ShardLeader<'_>,
+    leader: ShardLeader<'_>,
     queue: QueueId,
     deliveries: &[LeasedMessage],
 ) -> ServiceResult<Vec<Message>> {
-    let read =
-        shard.read_stale(|view| read_rows(view, &service.node().data_keys, queue, deliveries));
-    let (messages, read_count) = read_after_change(read)?;
+    let (messages, read_count) = read_fitting(leader, queue, deliveries)?;
 
     let (examined, excess) = deliveries.split_at(read_count);
     if messages.len() < examined.len() {
-        Box::pin(drop_lost_messages(shard, queue, examined)).await;
+        Box::pin(drop_lost_messages(leader.shard, queue, examined)).await;
     }
-
     if !excess.is_empty() {
         let excess = excess.iter().map(|delivery| (delivery.receipt, delivery.id)).collect();
-        Box::pin(return_excess(shard, queue, excess)).await;
-        if messages.is_empty() {
-            return Err(ServiceError::unknown(NO_DATA_KEY));
-        }
+        Box::pin(return_excess(leader.shard, queue, excess)).await;
+    }
+    check_data_key(messages, excess.len())
+}
+
+/// As [`read_messages`], for a retry that has got the deliveries of its first attempt. It returns
+/// nothing to the queue, because a second return would take back a second attempt.
+pub(super) fn read_messages_again(
+    leader: ShardLeader<'_>,
+    queue: QueueId,
+    deliveries: &[LeasedMessage],
+) -> ServiceResult<Vec<Message>> {
+    let (messages, read_count) = read_fitting(leader, queue, deliveries)?;
+    check_data_key(messages, deliveries.len() - read_count)
+}
+
+/// Reads as many messages as fit into a reply; see [`read_rows`].
+fn read_fitting(
+    ShardLeader { service, shard }: ShardLeader<'_>,
+    queue: QueueId,
+    deliveries: &[LeasedMessage],
+) -> ServiceResult<(Vec<Message>, usize)> {
+    let keys = &service.node().data_keys;
+    read_after_change(shard.read_stale(|view| read_rows(view, keys, queue, deliveries)))
+}
+
+/// One message always fits into a reply. So if none was read and some are `unread`, a key is missing.
+fn check_data_key(messages: Vec<Message>, unread: usize) -> ServiceResult<Vec<Message>> {
+    if messages.is_empty() && unread > 0 {
+        return Err(ServiceError::unknown(NO_DATA_KEY));
     }
     Ok(messages)
 }

@@ -35,7 +35,7 @@ use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten
 use crate::service::leader::batching::{Results, at_leader_batched};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::delivery::{
-    ReplyBudget, Undelivered, messages_per_reply, read_messages, return_excess,
+    ReplyBudget, Undelivered, messages_per_reply, read_messages, read_messages_again, return_excess,
 };
 use crate::service::messages::notifications::{NotificationReader, wrap_in_notifications};
 use crate::service::messages::spans::record_receives;
@@ -348,7 +348,7 @@ impl Receive {
         if request != RequestId::NONE
             && let Some(Reply::Received { deliveries, .. }) = shard.cached_reply(request)
         {
-            return read_messages(leader, queue, &deliveries).await;
+            return read_messages_again(leader, queue, &deliveries);
         }
 
         let mut is_repeat = std::mem::take(&mut self.is_repeat);
