@@ -219,11 +219,15 @@ impl Node {
         reasons
     }
 
-    /// Whether this node is ready and its directory serves. If not, a key pair or a role that it
-    /// does not know may still exist.
+    /// Whether this node's directory is up to date, and it has a data key. If not, a key pair or a
+    /// role that it does not know may still exist.
     pub(crate) fn has_current_directory(&self) -> bool {
-        self.directory().is_some_and(|directory| directory.status().health.can_serve)
-            && self.not_ready_reasons().is_empty()
+        let Some(directory) = self.directory() else { return false };
+        let ShardStatus { health, halted, is_non_member, .. } = directory.status();
+
+        let is_serving = health.can_serve && halted.is_none() && !is_non_member;
+        let has_caught_up = health.has_caught_up == Some(true) && !health.is_behind;
+        is_serving && has_caught_up && self.data_keys.current().is_some()
     }
 
     /// The shards that are halted on this node, as lines for `/readyz`.
