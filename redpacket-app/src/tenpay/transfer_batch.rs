@@ -7,7 +7,7 @@
 //!
 //! *Pending credits* are shares that a payer has opened and that are not in the balance yet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use redpacket_ledger::limits::MAX_BATCH_ITEMS;
@@ -212,12 +212,9 @@ async fn retry_underfunded(
     let transfers: Vec<LinkedTransfer> =
         indexes.iter().filter_map(|index| transfers.get(*index)).copied().collect();
 
-    let mut owed: BTreeMap<AccountId, i64> = BTreeMap::new();
-    for (_, Transfer { debit, money, .. }) in &transfers {
-        let owed = owed.entry(*debit).or_default();
-        *owed = owed.saturating_add(money.amount.0);
-    }
-    book_pending(tenpay, owed).await?;
+    let refused_at = Instant::now();
+    let funds = funds_of_payers(tenpay, &transfers, refused_at).await?;
+    book_pending(tenpay, owed_by_payers(&transfers, funds), refused_at).await?;
 
     let new_answers = execute(tenpay, &transfers, BatchAttempt::Final).await?;
     for (index, answer) in indexes.into_iter().zip(new_answers) {
@@ -248,10 +245,75 @@ fn underfunded_chains(transfers: &[LinkedTransfer], answers: &[TimedResult]) -> 
     indexes
 }
 
+/// The fen that each payer could spend if all its pending credits were booked. The balances are at
+/// least as recent as `refused_at`. Unknown accounts are left out.
+async fn funds_of_payers(
+    tenpay: &Tenpay,
+    transfers: &[LinkedTransfer],
+    refused_at: Instant,
+) -> Result<BTreeMap<AccountId, i64>, Failure> {
+    let payers: BTreeSet<AccountId> =
+        transfers.iter().map(|(_, transfer)| transfer.debit).collect();
+    let mut funds = BTreeMap::new();
+    for payer in payers {
+        match tenpay.accounts.read_bounded_stale(payer, refused_at.elapsed()).await {
+            Ok(view) => {
+                funds
+                    .insert(payer, view.account.available().0.saturating_add(view.balance.pending));
+            }
+            Err(failure) if failure == Failure::from(Refusal::AccountUnknown) => {}
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(funds)
+}
+
+/// The fen that each payer needs for `transfers`. A chain that `funds` cannot cover is left out: it
+/// is refused in any case, so the batch must not wait for its credits.
+fn owed_by_payers(
+    transfers: &[LinkedTransfer],
+    mut funds: BTreeMap<AccountId, i64>,
+) -> BTreeMap<AccountId, i64> {
+    let mut owed = BTreeMap::new();
+    for chain in transfers.split_inclusive(|(is_linked, _)| !is_linked) {
+        if !can_cover(chain, &funds) {
+            continue;
+        }
+        // A later chain may spend what this one pays in. What this one takes stays in `funds`,
+        // because it may still be refused for another reason.
+        for (_, Transfer { debit, credit, money, .. }) in chain {
+            add_fen(&mut owed, *debit, money.amount.0);
+            add_fen(&mut funds, *credit, money.amount.0);
+        }
+    }
+    owed
+}
+
+/// Whether each transfer is covered by `funds` and by the transfers before it in the chain.
+fn can_cover(chain: &[LinkedTransfer], funds: &BTreeMap<AccountId, i64>) -> bool {
+    let mut spent = BTreeMap::new();
+    for (_, Transfer { debit, credit, money, .. }) in chain {
+        add_fen(&mut spent, *debit, money.amount.0);
+        if spent.get(debit).unwrap_or(&0) > funds.get(debit).unwrap_or(&0) {
+            return false;
+        }
+        add_fen(&mut spent, *credit, money.amount.0.saturating_neg());
+    }
+    true
+}
+
+fn add_fen(sums: &mut BTreeMap<AccountId, i64>, account: AccountId, fen: i64) {
+    let sum = sums.entry(account).or_default();
+    *sum = sum.saturating_add(fen);
+}
+
 /// Books pending credits until each payer's balance covers the amount in `owed`, or none are left.
 /// Errors: `NotApplied` if they are not booked within `PENDING_CREDITS_TIMEOUT`.
-async fn book_pending(tenpay: &Tenpay, owed: BTreeMap<AccountId, i64>) -> Result<(), Failure> {
-    let refused_at = Instant::now();
+async fn book_pending(
+    tenpay: &Tenpay,
+    owed: BTreeMap<AccountId, i64>,
+    refused_at: Instant,
+) -> Result<(), Failure> {
     let payers = owed
         .into_iter()
         .map(|(payer, fen)| tenpay.pending.settle_for_payment(payer, fen, refused_at));

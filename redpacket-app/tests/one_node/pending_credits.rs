@@ -206,6 +206,37 @@ async fn a_batch_is_not_refused_while_its_pending_credits_cannot_be_booked() {
     assert_eq!(results[0].refusal, 0);
 }
 
+#[tokio::test]
+async fn a_batch_does_not_wait_for_pending_credits_that_cannot_cover_its_transfer() {
+    let (node, channel) = start(&["--open-registration"]).await;
+    let phone = node.phone();
+    let mut ledger = LedgerClient::new(channel.clone());
+    let payer = OTHER_SET + 2;
+    let payee = OTHER_SET + 3;
+    fixture(&phone, &[payer, payee]).await;
+    degrade(channel, "credits=queued").await.expect("the setting is changed");
+    let spendable = open_pending_shares(&phone, &[payer]).await;
+
+    let transfer = |transfer_id: u128, amount_fen: i64| BatchTransfer {
+        transfer: Some(TransferRequest {
+            id: id(transfer_id),
+            debit: id(payer),
+            credit: id(payee),
+            amount_fen,
+            ..TransferRequest::default()
+        }),
+        linked: false,
+    };
+    let transfers = vec![transfer(0x700, spendable[0] + 1), transfer(0x800, 1)];
+
+    // This ledger has the packet's escrow.
+    node.make_read_only(&[1]);
+    let reply = ledger.batch(BatchRequest { transfers, ..BatchRequest::default() }).await;
+    let results = reply.expect("no credit is needed").into_inner().results;
+    assert_eq!(results[0].refusal, u32::from(INSUFFICIENT_FUNDS));
+    assert_eq!(results[1].refusal, 0);
+}
+
 /// Waits until a credit for `account` has become a suspense item: money that the account cannot
 /// accept, which the ledger keeps until it is retried. Returns the item's shard and
 /// number.
