@@ -143,7 +143,8 @@ pub struct Config {
     /// An issuer of OpenID Connect whose tokens roles may trust: its URL, and then any of ca=FILE (its
     /// certificate authority), token=FILE (a bearer token, for Kubernetes), keys=URL (instead of the
     /// discovery), console=CLIENT_ID (people sign in to the console there), secret=FILE (of that client) and
-    /// scope=NAME (a further scope), separated by spaces. Repeatable.
+    /// scope=NAME (a further scope), separated by spaces. Repeatable. Only one issuer may have
+    /// console=.
     #[arg(long = "oidc-issuer", value_name = "ISSUER")]
     pub oidc_issuers: Vec<IssuerConfig>,
     /// Address or network of trusted proxies, such as 10.0.0.0/8. They may name their clients by the
