@@ -10,7 +10,7 @@ use tercet_proto::admin::v1::{
     AddMemberRequest, AddShardRequest, PromoteMemberRequest, RemoveMemberRequest, Role,
     TransferLeaderRequest,
 };
-use tercet_proto::outcome::{Outcome, outcome_of};
+use tercet_proto::outcome::{Hint, Outcome, not_applied, outcome_of};
 use tercet_proto::rpc;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
@@ -82,6 +82,7 @@ impl<'a> Members<'a> {
         let until = Instant::now() + CHANGE_TIMEOUT;
         let deciding_shard =
             if matches!(change, ShardChange::Create { .. }) { DIRECTORY } else { shard };
+        let mut may_be_made = false;
 
         loop {
             let reason = match admin::leader_of(&self.statuses().await, deciding_shard) {
@@ -91,8 +92,10 @@ impl<'a> Members<'a> {
                         return Ok(());
                     };
                     let reason = status.message().to_owned();
+                    let outcome = outcome_of(&status);
+                    may_be_made |= matches!(outcome, Outcome::Unknown(_));
 
-                    if matches!(outcome_of(&status), Outcome::Refused { .. }) {
+                    if matches!(outcome, Outcome::Refused { .. }) {
                         let removes_leader =
                             matches!(change, ShardChange::Remove { node, .. } if node == leader);
                         if !removes_leader {
@@ -106,9 +109,8 @@ impl<'a> Members<'a> {
             };
 
             if Instant::now() > until {
-                return Err(Error::Other(format!(
-                    "shard {shard}: {reason}; the change may have been made"
-                )));
+                let remark = if may_be_made { "; the change may have been made" } else { "" };
+                return Err(Error::Other(format!("shard {shard}: {reason}{remark}")));
             }
             sleep(STATUS_POLL_INTERVAL).await;
         }
@@ -121,7 +123,7 @@ impl<'a> Members<'a> {
         change: ShardChange<'_>,
     ) -> Result<(), Status> {
         let channel = self.address(leader).and_then(connection::authorized);
-        let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
+        let channel = channel.map_err(|error| not_applied(&error.to_string(), Hint::default()))?;
 
         let call = async {
             match change {
