@@ -130,9 +130,14 @@ pub(crate) fn after_commit(failure: Failure) -> Failure {
 /// Converts any failure to "unknown", for a call that may have made a part of its change. Unlike
 /// [`after_commit`] it also converts a refusal, which would tell the caller that nothing changed.
 pub(crate) fn after_partial_change(failure: Failure) -> Failure {
-    let reason = match failure {
+    let reason = reason_of(failure);
+    Failure::Unknown(format!("{reason}; a part of the change may have been made, so repeat it"))
+}
+
+/// Why a request has failed, without its outcome.
+pub(crate) fn reason_of(failure: Failure) -> String {
+    match failure {
         Failure::NotApplied(reason) | Failure::Unknown(reason) => reason,
         other => other.to_string(),
-    };
-    Failure::Unknown(format!("{reason}; a part of the change may have been made, so repeat it"))
+    }
 }

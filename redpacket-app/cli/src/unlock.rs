@@ -1,5 +1,7 @@
 //! `redpacket-app unlock`: makes recovered sets writable, if their books agree with the others.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use clap::Args;
 use redpacket_proto::admin::v1::audits_client::AuditsClient;
 use redpacket_proto::admin::v1::{UnlockReply, UnlockRequest};
@@ -8,6 +10,7 @@ use tercet_cli::error::Error;
 use tercet_cli::output::Record;
 use tercet_cli::target::CommonOptions;
 use tercet_cli::{admin, connection};
+use tercet_proto::outcome::{Outcome, outcome_of};
 
 use crate::audit;
 
@@ -28,12 +31,21 @@ pub(crate) async fn run(options: &CommonOptions, args: UnlockArgs) -> Result<boo
     let (node, _) = statuses.min_by_key(|(_, view)| view.reply.is_err()).ok_or(Error::NoApp)?;
 
     let client = AuditsClient::new(connection::authorized(&node.grpc)?);
-    let call = |job| {
+    let has_begun = AtomicBool::new(false);
+    let call = |job: u64| {
+        has_begun.store(job != 0, Ordering::Relaxed);
         let mut client = client.clone();
         async move { client.unlock(UnlockRequest { job, book: args.book }).await }
     };
     let reply = audit::follow(call, |reply| reply.audit.as_ref()).await;
     let reply = reply.map_err(|status| {
+        // The job may go on even if a call that polls it is refused or does not arrive.
+        let may_have_changed =
+            has_begun.load(Ordering::Relaxed) || matches!(outcome_of(&status), Outcome::Unknown(_));
+        if !may_have_changed {
+            return Error::Other(format!("unlock: {}", status.message()));
+        }
+
         // An unlock has many steps, and the node's error describes only the last one.
         let booked = if args.book { "booked differences and " } else { "" };
         Error::Other(format!(

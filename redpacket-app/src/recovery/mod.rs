@@ -20,7 +20,7 @@ use tercet_replica::RaftNode;
 use self::packets::VoidPacket;
 use crate::audit::Report;
 use crate::audit::cluster::{JobProgress, audit_set};
-use crate::failure::{Failure, after_partial_change};
+use crate::failure::{Failure, reason_of};
 use crate::limits::{MAX_LISTED_DIFFERENCES, MAX_UNLOCK_AUDITS};
 use crate::sets::{GetReadOnly, ReadOnly, Sets};
 
@@ -65,7 +65,8 @@ impl Unlock {
         let mut has_unlocked = false;
         let result = self.unlock_sets(&ids, recovered, &mut has_unlocked).await;
         if has_unlocked || self.books_differences {
-            result.map_err(after_partial_change)
+            // The command of the operator says what may have been changed.
+            result.map_err(|failure| Failure::Unknown(reason_of(failure)))
         } else {
             result
         }
