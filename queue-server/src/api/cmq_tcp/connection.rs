@@ -73,10 +73,8 @@ static SCHEMA: LazyLock<Schema> =
 
 struct ChargedRequest {
     request: Envelope,
-    /// `None` if the request could not be charged. It may then be truncated.
-    permit: Option<BudgetPermit>,
-    /// Why a call is refused. There is always a reason if there is no permit.
-    refusal: Option<CmqError>,
+    /// The permit, or why the request could not be charged. It may then be truncated.
+    charge: Result<BudgetPermit, CmqError>,
 }
 
 type InFlight = FuturesUnordered<BoxFuture<'static, FinishedCall>>;
@@ -277,7 +275,12 @@ impl Connection {
 
     /// Starts a call. If it finishes at once, returns the result of [`Self::finish_call`].
     async fn start_call(&mut self, charged: ChargedRequest) -> Result<bool, Disconnected> {
-        let ChargedRequest { request, permit, refusal } = charged;
+        let ChargedRequest { request, charge } = charged;
+        let (permit, refusal) = match charge {
+            Ok(permit) => (Some(permit), None),
+            Err(refusal) => (None, Some(refusal)),
+        };
+
         match (request.cmd, self.calls.clone()) {
             (cmd::HEARTBEAT, _) => self.respond(&reply_to(&request), permit).await?,
             (cmd::AUTH, Some(_)) => {
@@ -409,7 +412,7 @@ async fn read_request(
         && permit.grow(decoding.bytes)
     {
         let request = frame::envelope(body)?;
-        return Ok(Some(ChargedRequest { request, permit: Some(permit), refusal: None }));
+        return Ok(Some(ChargedRequest { request, charge: Ok(permit) }));
     }
 
     let refusal = if is_too_large {
@@ -422,7 +425,7 @@ async fn read_request(
     // first. The refusal needs nothing else.
     let mut request = Envelope::default();
     let _ = request.merge(&body[..body.len().min(MAX_LOGIN_BYTES)]);
-    Ok(Some(ChargedRequest { request, permit: None, refusal: Some(refusal) }))
+    Ok(Some(ChargedRequest { request, charge: Err(refusal) }))
 }
 
 /// Returns the size of the envelope that follows `head`, and a permit for it if the budget allows. Before the

@@ -12,7 +12,7 @@ use super::request::{Authenticated, JsonResult};
 use super::{cluster, convert};
 
 pub(super) async fn show(Extension(console): Authenticated) -> JsonResult {
-    let (list, (mut queues, is_complete)) =
+    let (list, cluster::ReadableQueues { mut queues, is_complete }) =
         join(console.call(ListProblemsRequest::default()), cluster::queues(&console)).await;
     let list = list?;
 

@@ -163,11 +163,18 @@ fn backlog_json(pair: &OutboxBacklog) -> Value {
     })
 }
 
-/// The queues that the caller may read, and whether all shards could be read.
-pub(super) async fn queues(console: &ConsoleRequest) -> (Vec<QueueOverview>, bool) {
+/// The queues that a caller may read.
+pub(super) struct ReadableQueues {
+    pub(super) queues: Vec<QueueOverview>,
+    /// False if a shard could not be read, so that queues may be missing.
+    pub(super) is_complete: bool,
+}
+
+/// The queues that the caller may read, sorted by name.
+pub(super) async fn queues(console: &ConsoleRequest) -> ReadableQueues {
     let overview = service::overview(&console.service, PEER_TIMEOUT).await;
     let mut queues = overview.queues;
     queues.retain(|queue| console.caller.may(Permission::Read, &queue.queue));
     queues.sort_by_key(|queue| queue.queue.to_ascii_lowercase());
-    (queues, overview.is_complete)
+    ReadableQueues { queues, is_complete: overview.is_complete }
 }

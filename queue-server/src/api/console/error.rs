@@ -13,11 +13,30 @@ use tonic::{Code, Status};
 
 use crate::service::ServiceError;
 
+/// What has become of a failed call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ErrorOutcome {
+    Refused,
+    NotApplied,
+    Unknown,
+}
+
+impl ErrorOutcome {
+    /// Its name in a response.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Refused => "refused",
+            Self::NotApplied => "not-applied",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
 /// An error response.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ConsoleError {
     status: StatusCode,
-    outcome: &'static str,
+    outcome: ErrorOutcome,
     /// The service's number for a refusal, or 0 for any other error.
     number: u16,
     text: String,
@@ -31,17 +50,20 @@ impl ConsoleError {
 
     /// The request cannot be served now. Nothing was changed.
     pub(super) fn unavailable(text: &str) -> Self {
-        Self { outcome: "not-applied", ..Self::refused(StatusCode::SERVICE_UNAVAILABLE, text) }
+        Self {
+            outcome: ErrorOutcome::NotApplied,
+            ..Self::refused(StatusCode::SERVICE_UNAVAILABLE, text)
+        }
     }
 
     /// The request is refused by the console, not by the service.
     pub(super) fn refused(status: StatusCode, text: &str) -> Self {
-        Self { status, outcome: "refused", number: 0, text: text.to_owned() }
+        Self { status, outcome: ErrorOutcome::Refused, number: 0, text: text.to_owned() }
     }
 
     /// Whether the same request would fail again.
     pub(super) fn is_refusal(&self) -> bool {
-        self.outcome == "refused"
+        self.outcome == ErrorOutcome::Refused
     }
 }
 
@@ -87,12 +109,15 @@ impl From<Status> for ConsoleError {
                     Code::PermissionDenied | Code::Unauthenticated => StatusCode::FORBIDDEN,
                     _ => StatusCode::BAD_REQUEST,
                 };
-                Self { status, outcome: "refused", number, text }
+                Self { status, outcome: ErrorOutcome::Refused, number, text }
             }
             Outcome::NotApplied(_) => Self::unavailable(&text),
-            Outcome::Unknown(_) => {
-                Self { status: StatusCode::BAD_GATEWAY, outcome: "unknown", number: 0, text }
-            }
+            Outcome::Unknown(_) => Self {
+                status: StatusCode::BAD_GATEWAY,
+                outcome: ErrorOutcome::Unknown,
+                number: 0,
+                text,
+            },
         }
     }
 }
@@ -100,7 +125,7 @@ impl From<Status> for ConsoleError {
 impl IntoResponse for ConsoleError {
     fn into_response(self) -> Response {
         let Self { status, outcome, number, text } = self;
-        let body = json!({"error": {"outcome": outcome, "number": number, "text": text}});
+        let body = json!({"error": {"outcome": outcome.name(), "number": number, "text": text}});
         (status, Json(body)).into_response()
     }
 }
@@ -124,8 +149,9 @@ mod tests {
             (Status::unavailable("x"), (StatusCode::BAD_GATEWAY, "unknown", 0)),
         ];
         for (status, (code, outcome, number)) in table {
-            let expected = ConsoleError { status: code, outcome, number, text: "x".to_owned() };
-            assert_eq!(ConsoleError::from(status), expected);
+            let error = ConsoleError::from(status);
+            assert_eq!((error.status, error.outcome.name(), error.number), (code, outcome, number));
+            assert_eq!(error.text, "x");
         }
     }
 }

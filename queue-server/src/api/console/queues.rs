@@ -46,7 +46,7 @@ pub(super) async fn list(
     Query(ListQuery { search, largest, skip }): Query<ListQuery>,
 ) -> Json<Value> {
     let search = search.to_ascii_lowercase();
-    let (mut queues, is_complete) = cluster::queues(&console).await;
+    let cluster::ReadableQueues { mut queues, is_complete } = cluster::queues(&console).await;
     queues.retain(|queue| queue.queue.to_ascii_lowercase().contains(&search));
 
     let mut rows: Vec<Value> = queues.iter().map(convert::overview).collect();

@@ -98,7 +98,7 @@ error_kinds! {
 
 impl SqsErrorKind {
     pub(super) fn because(self, message: impl Into<String>) -> SqsError {
-        SqsError { kind: self, message: message.into() }
+        SqsError { kind: self, message: message.into(), is_logged: false }
     }
 
     /// SNS's code for the same error.
@@ -129,6 +129,8 @@ impl SqsErrorKind {
 pub(super) struct SqsError {
     pub(super) kind: SqsErrorKind,
     pub(super) message: String,
+    /// Whether the failure is already in the log. A shed call is logged before its refusal is delayed.
+    pub(super) is_logged: bool,
 }
 
 impl SqsError {

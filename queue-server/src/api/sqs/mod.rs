@@ -229,9 +229,8 @@ impl Sqs {
             Ok(_) => self.run(&mut exchange, body).await,
             Err(error) => Err(error.clone()),
         };
-        // A call that was shed is already in the log, from before its refusal was delayed.
         if let Err(error) = &result
-            && *error != shed_error()
+            && !error.is_logged
         {
             log_failure(&exchange, error);
         }

@@ -112,7 +112,7 @@ impl SqsProtocol {
     }
 
     pub(super) fn encode_error(self, error: SqsError, request_id: &str) -> EncodedResponse {
-        let SqsError { kind, mut message } = error;
+        let SqsError { kind, mut message, .. } = error;
         let code = if self == Self::Sns { kind.sns_code() } else { kind.query_code() };
         let fault = if kind.is_sender_fault() { "Sender" } else { "Receiver" };
         if self != Self::Json && kind == SqsErrorKind::QueueDoesNotExist {

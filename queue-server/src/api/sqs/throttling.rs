@@ -93,7 +93,7 @@ impl SqsCall<'_> {
 /// must be in the log already; `QueueService::admit` logs the calls that it sheds.
 pub(super) async fn paced_refusal(service: &QueueService, caller: &str) -> SqsError {
     service.load_shedder().delay_refusal(caller).boxed().await;
-    shed_error()
+    SqsError { is_logged: true, ..shed_error() }
 }
 
 /// The error for a call that was shed.

@@ -154,7 +154,7 @@ impl SqsCall<'_> {
             "GetSubscriptionAttributes" => action!(self.get_subscription_attributes(params)),
             "SetSubscriptionAttributes" => action!(self.set_subscription_attributes(params)),
             action => {
-                let SqsError { kind, message } = SqsError::invalid_action(action);
+                let SqsError { kind, message, .. } = SqsError::invalid_action(action);
                 return Err(
                     kind.because(message + " Tercet has no SMS, mobile push or data protection.")
                 );
