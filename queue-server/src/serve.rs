@@ -80,9 +80,12 @@ pub(crate) enum RunError {
     /// The gRPC server has failed.
     #[error("the gRPC server has failed: {0}")]
     Server(GrpcServerError),
-    /// The task that accepts the connections of this protocol has ended, for example by a panic.
+    /// The task that accepts the connections of this protocol has returned.
     #[error("the {0} listener has ended unexpectedly; start the node again")]
     ListenerEnded(&'static str),
+    /// The task that accepts the connections of this protocol has panicked or was cancelled.
+    #[error("the {0} listener has failed: {1}; start the node again")]
+    ListenerFailed(&'static str, JoinError),
     /// A write or an fsync has failed. The process must exit at once, without a clean stop.
     #[error("the replica has failed, and its last writes may not be on disk: {0}")]
     Failed(String),
@@ -311,20 +314,27 @@ async fn watch_listeners(
     tcp_task: Option<JoinHandle<()>>,
     shutdown: &Shutdown,
 ) -> RunError {
-    let protocol = tokio::select! {
-        _ = http_task => "HTTP",
-        Some(_) = OptionFuture::from(tcp_task) => "TCP",
+    let (protocol, ended) = tokio::select! {
+        ended = http_task => ("HTTP", ended),
+        Some(ended) = OptionFuture::from(tcp_task) => ("TCP", ended),
     };
 
     if shutdown.is_closing() {
         return std::future::pending().await;
     }
-    RunError::ListenerEnded(protocol)
+    match ended {
+        Ok(()) => RunError::ListenerEnded(protocol),
+        Err(error) => RunError::ListenerFailed(protocol, error),
+    }
 }
 
 /// The error for a gRPC server that has ended before it was told to stop.
 fn grpc_failure(ended: Result<Result<(), GrpcServerError>, JoinError>) -> RunError {
-    ended.ok().and_then(Result::err).map_or(RunError::ListenerEnded("gRPC"), RunError::Server)
+    match ended {
+        Ok(Ok(())) => RunError::ListenerEnded("gRPC"),
+        Ok(Err(error)) => RunError::Server(error),
+        Err(error) => RunError::ListenerFailed("gRPC", error),
+    }
 }
 
 /// Puts together the protocols of the HTTP listener.
