@@ -529,13 +529,19 @@ fn is_app<'a>(statuses: impl Iterator<Item = &'a StatusReply>) -> bool {
     replicas.any(|replica| matches!(replica.kind(), ShardKind::Ledger | ShardKind::Packets))
 }
 
+/// Whether a shard of the payment server is a ledger. The ledger of set N is shard 2N + 1.
+#[must_use]
+pub fn is_ledger_shard(shard: u32) -> bool {
+    shard % 2 == 1
+}
+
 /// The operator of the payment server thinks in sets. Each has a ledger shard and then a packet shard.
 fn shard_name(kind: &str, shard: u32, is_app: bool) -> String {
     if !is_app || shard == 0 {
         return format!("{kind}shard {shard}");
     }
 
-    let content = if shard % 2 == 1 { "ledger" } else { "packets" };
+    let content = if is_ledger_shard(shard) { "ledger" } else { "packets" };
     format!("{kind}shard {shard} ({content} of set {})", (shard - 1) / 2)
 }
 

@@ -16,7 +16,7 @@ use tercet_net::{AUTHORITY_FILE, CertName};
 
 use super::format::{APP, Bundle, QUEUE, Server};
 use super::hosts::Hosts;
-use super::render::{self, Renderer, Settings, read_toml};
+use super::render::{self, CheckScope, Renderer, Settings, read_toml};
 use super::revisions::{self, Revisions};
 use crate::cert::AUTHORITY_DAYS;
 use crate::cert::authority::{
@@ -147,12 +147,12 @@ impl Folder {
     }
 
     /// Fails if `write` would refuse the hosts, the settings or the secrets. With
-    /// `gets_certificate`, it ignores the present web certificates.
-    pub(super) fn check(&self, hosts: &Hosts, gets_certificate: bool) -> Result<(), Error> {
+    /// `CheckScope::Nodes`, it ignores the present web certificates.
+    pub(super) fn check(&self, hosts: &Hosts, scope: CheckScope) -> Result<(), Error> {
         let (authority, settings) = self.read_inputs(hosts)?;
         let secrets = self.secret("");
         Renderer { hosts, settings: &settings, authority: &authority, secrets: &secrets }
-            .check(gets_certificate)
+            .check(scope)
     }
 
     /// Stores `hosts`, and writes all that follows from them. Nothing is changed if a setting is invalid,

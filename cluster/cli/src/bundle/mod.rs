@@ -28,6 +28,7 @@ use self::folder::{Folder, Written};
 use self::format::{APP, QUEUE, Server};
 use self::hosts::{Hosts, Node, Tier, parse_host};
 pub(crate) use self::install::{InstallOptions, flags_for_own_node, install};
+use self::render::CheckScope;
 use crate::cluster_dir::NodeKind;
 use crate::connection::{self, CredentialFiles};
 use crate::error::Error;
@@ -220,7 +221,8 @@ pub(crate) fn update(options: &CommonOptions, update: &BundleOptions) -> Result<
     }
 
     // A refused command must leave the secrets as they are.
-    folder.check(&hosts, certificate.is_some())?;
+    let scope = if certificate.is_some() { CheckScope::Nodes } else { CheckScope::All };
+    folder.check(&hosts, scope)?;
     if let Some(step) = update.new_authority {
         new_authority::take_step(&folder, step)?;
     }

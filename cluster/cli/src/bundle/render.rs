@@ -53,6 +53,16 @@ pub(super) struct Settings {
     environment: BTreeMap<String, String>,
 }
 
+/// Which bundles are checked before a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CheckScope {
+    /// Those of the nodes and of the load balancers.
+    All,
+    /// Only those of the nodes, because a web certificate is about to be replaced. The certificates
+    /// of both servers may have expired, and a command replaces only one.
+    Nodes,
+}
+
 /// The inputs from which the bundles and the configuration of Prometheus are generated.
 pub(super) struct Renderer<'a> {
     pub(super) hosts: &'a Hosts,
@@ -83,14 +93,13 @@ impl Renderer<'_> {
         Ok(bundles)
     }
 
-    /// Fails if `bundles` would. With `gets_certificate`, the load balancers are skipped: the
-    /// certificates of both servers may have expired, and a command replaces only one.
-    pub(super) fn check(&self, gets_certificate: bool) -> Result<(), Error> {
+    /// Fails if `bundles` would fail for a bundle in `scope`.
+    pub(super) fn check(&self, scope: CheckScope) -> Result<(), Error> {
         for (server, tier) in self.hosts.tiers() {
             for node in &tier.nodes {
                 self.node(server, tier, node)?;
             }
-            if !gets_certificate {
+            if scope == CheckScope::All {
                 for host in &tier.load_balancers {
                     self.load_balancer(server, tier, host)?;
                 }

@@ -76,8 +76,13 @@ pub(super) async fn redrive(
     output: Output,
     command: RedriveCommand,
 ) -> Result<(), Error> {
-    let (queue, done) = match command {
-        RedriveCommand::Start { queue, to, from, attributes, tenant, max, rate, dry_run } => {
+    let (RedriveCommand::Start { queue, .. }
+    | RedriveCommand::Status { queue }
+    | RedriveCommand::Cancel { queue }) = &command;
+    let queue = queue.clone();
+
+    let done = match command {
+        RedriveCommand::Start { to, from, attributes, tenant, max, rate, dry_run, .. } => {
             let wants_all_dead_letters =
                 to.is_none() && from.is_none() && attributes.is_empty() && tenant.is_none();
             let filter = MessageFilter {
@@ -105,12 +110,12 @@ pub(super) async fn redrive(
                     .await
                     .map_err(Error::after(REDRIVE_STARTED))?;
             }
-            (queue, Some(REDRIVE_STARTED))
+            Some(REDRIVE_STARTED)
         }
-        RedriveCommand::Status { queue } => (queue, None),
-        RedriveCommand::Cancel { queue } => {
+        RedriveCommand::Status { .. } => None,
+        RedriveCommand::Cancel { .. } => {
             client.stop_redrive(&queue).await.map_err(Error::queue(&queue))?;
-            (queue, Some("the redrive was cancelled"))
+            Some("the redrive was cancelled")
         }
     };
 
@@ -261,15 +266,21 @@ pub(super) async fn migrate_queue(
     output: Output,
     command: MigrateCommand,
 ) -> Result<bool, Error> {
-    let (queue, wait, done) = match command {
-        MigrateCommand::Start { queue, to, wait } => {
+    let (MigrateCommand::Start { queue, .. }
+    | MigrateCommand::Status { queue }
+    | MigrateCommand::Cancel { queue }) = &command;
+    let queue = queue.clone();
+    let wait = matches!(command, MigrateCommand::Start { wait: true, .. });
+
+    let done = match command {
+        MigrateCommand::Start { to, .. } => {
             client.migrate_queue(&queue, to).await.map_err(Error::queue(&queue))?;
-            (queue, wait, Some("the migration was requested"))
+            Some("the migration was requested")
         }
-        MigrateCommand::Status { queue } => (queue, false, None),
-        MigrateCommand::Cancel { queue } => {
+        MigrateCommand::Status { .. } => None,
+        MigrateCommand::Cancel { .. } => {
             client.cancel_migration(&queue).await.map_err(Error::queue(&queue))?;
-            (queue, false, Some("the migration was cancelled"))
+            Some("the migration was cancelled")
         }
     };
 

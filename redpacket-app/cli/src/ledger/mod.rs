@@ -12,7 +12,7 @@ use clap::Subcommand;
 use redpacket_proto::ledger::v1::{
     ListSuspenseItemsRequest, RetrySuspenseItemRequest, SuspenseItem,
 };
-use tercet_admin::health::known_shards;
+use tercet_admin::health::{is_ledger_shard, known_shards};
 use tercet_admin::hex::to_hex;
 use tercet_cli::admin;
 use tercet_cli::cluster_dir::{ClusterFile, NodeKind};
@@ -136,8 +136,7 @@ async fn list_suspense(cluster: &ClusterFile) -> Result<Vec<Record>, Error> {
 async fn ledger_shards(cluster: &ClusterFile) -> Result<BTreeSet<u32>, Error> {
     let views = admin::wait_for_statuses(cluster.of(NodeKind::App)).await;
     let mut shards = known_shards(views.iter().filter_map(|view| view.reply.as_ref().ok()));
-    // The ledger of set N is shard 2N + 1.
-    shards.retain(|shard| !shard.is_multiple_of(2));
+    shards.retain(|shard| is_ledger_shard(*shard));
 
     if shards.is_empty() {
         return Err(Error::Other("no app node with accounts responds".to_owned()));
