@@ -215,12 +215,8 @@ impl<H: ScheduleHost> Worker<H> {
         // The target may have failed because it is full. Old backups are therefore deleted even
         // now, so that an operator can free space by shortening the retention. If that fails too,
         // the status still shows why the backup has failed.
-        if let (Err(BackupError::Target { .. }), Some(newest)) = (&created, newest_complete)
-            && cluster.survey().await.is_ok_and(|survey| !survey.awaits_operator())
-            && target.expire(&newest, self.schedule.keep).await.is_ok_and(|expired| expired > 0)
-            && let Err(error) = target.sweep(&self.keys).await
-        {
-            tracing::warn!(%error, "cannot delete the chunks of expired backups");
+        if let (Err(BackupError::Target { .. }), Some(newest)) = (&created, newest_complete) {
+            self.free_space(cluster, &target, &newest).await;
         }
 
         let created = created?;
@@ -238,6 +234,25 @@ impl<H: ScheduleHost> Worker<H> {
             }
         }
         Ok(())
+    }
+
+    /// Deletes expired backups and their chunks after a backup has failed. `newest` is the newest
+    /// complete backup. Deletes nothing if the cluster cannot be surveyed, or awaits an operator.
+    async fn free_space(&self, cluster: &Cluster, target: &Target, newest: &Header) {
+        let may_delete = cluster.survey().await.is_ok_and(|survey| !survey.awaits_operator());
+        if !may_delete {
+            return;
+        }
+
+        match target.expire(newest, self.schedule.keep).await {
+            Ok(0) => {}
+            Ok(_) => {
+                if let Err(error) = target.sweep(&self.keys).await {
+                    tracing::warn!(%error, "cannot delete the chunks of expired backups");
+                }
+            }
+            Err(error) => tracing::warn!(%error, "cannot delete old backups"),
+        }
     }
 
     fn open_target(&mut self) -> Result<Target, BackupError> {
