@@ -300,6 +300,18 @@ fn transactions_outlast_faults_and_migrations() {
 }
 
 #[test]
+fn a_node_with_a_damaged_directory_is_not_ready_while_the_others_serve() {
+    let damage_leader = async |cluster: &Cluster| {
+        sleep(Duration::from_secs(2)).await;
+        let (node, _) = cluster.status().await.leader(0).expect("a leader");
+        cluster.inject(Fault::Disk { node, fault: DiskFault::DamagedRows(ShardId::DIRECTORY) });
+    };
+
+    let report = run_plan(Plan::quiet(1, Feature::Fifo), || (), damage_leader);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
+#[test]
 fn a_leader_with_damaged_rows_passes_its_calls_on_until_it_is_repaired() {
     for shard in [1, 2] {
         let damage_leader = async move |cluster: &Cluster| {
