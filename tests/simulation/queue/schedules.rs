@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use tercet_proto::outcome::{Outcome as CallOutcome, outcome_of};
 use tercet_proto::queue::v1::{
     DeleteScheduleRequest, PauseScheduleRequest, PutScheduleRequest, Schedule,
 };
@@ -17,19 +18,27 @@ use crate::harness::world::{Phase, pause};
 
 const NAME: &str = "each-second";
 
-/// Calls random nodes until one succeeds.
-async fn insist<R: tercet_proto::rpc::Rpc>(run: &Run, request: &R) {
+/// How long after its end a call with an unknown outcome can still be applied, in seconds. TCP
+/// repeats its packets after a partition has healed.
+const LATE_CALL_S: u64 = 300;
+
+/// Calls random nodes until one succeeds. Returns whether an attempt had an unknown outcome.
+async fn insist<R: tercet_proto::rpc::Rpc>(run: &Run, request: &R) -> bool {
+    let mut is_in_doubt = false;
     while let Err(status) = run.cluster.call(run.cluster.random_member(), request).await {
         // An earlier attempt has deleted it.
         if status.code() == tonic::Code::NotFound {
-            return;
+            break;
         }
+        is_in_doubt |= matches!(outcome_of(&status), CallOutcome::Unknown(_));
         pause(100..500).await;
     }
+    is_in_doubt
 }
 
-/// Creates the schedule of a queue, or declares it again.
-pub(crate) async fn put(run: &Run, queue: Queue) {
+/// Creates the schedule of a queue, or declares it again. Returns whether an attempt may still
+/// be applied.
+pub(crate) async fn put(run: &Run, queue: Queue) -> bool {
     let schedule = Schedule {
         name: NAME.to_owned(),
         cron: if queue == Queue::Paced { "@every 1s" } else { "* * * * * *" }.to_owned(),
@@ -37,7 +46,7 @@ pub(crate) async fn put(run: &Run, queue: Queue) {
         ..Schedule::default()
     };
     let queue = queue.name().to_owned();
-    insist(run, &PutScheduleRequest { queue, schedule: Some(schedule) }).await;
+    insist(run, &PutScheduleRequest { queue, schedule: Some(schedule) }).await
 }
 
 /// Each due time of [`Queue::Scheduled`] has to send, whatever fails.
@@ -48,7 +57,7 @@ pub(crate) async fn keep_running(run: Rc<Run>) {
     wait_for_message(&run, Queue::Scheduled, last_certain).await;
     let certain = first_certain..=last_certain;
     let outcome_at = |it| if certain.contains(&it) { Outcome::Applied } else { Outcome::Unknown };
-    finish(&run, Queue::Scheduled, outcome_at).await;
+    finish(&run, Queue::Scheduled, 0, outcome_at).await;
 }
 
 /// No due time of [`Queue::Paced`] may send during a pause, even if a deployment declares the schedule
@@ -56,10 +65,11 @@ pub(crate) async fn keep_running(run: Rc<Run>) {
 pub(crate) async fn keep_pausing(run: Rc<Run>) {
     let mut pauses: Vec<Range<Duration>> = Vec::new();
     let mut is_certain = true;
+    let mut may_return = false;
     while run.world.phase() < Phase::Healed {
         pause(1_000..3_000).await;
         let paused = set_paused(&run, true).await;
-        put(&run, Queue::Paced).await;
+        may_return |= put(&run, Queue::Paced).await;
         pause(1_000..4_000).await;
         let resumed = set_paused(&run, false).await;
         if is_certain && paused.outcome == Outcome::Applied {
@@ -83,7 +93,10 @@ pub(crate) async fn keep_pausing(run: Rc<Run>) {
         let is_skipped = is_paused && !run.cluster.may_have_time_jumps();
         if is_skipped { Outcome::NotApplied } else { Outcome::Unknown }
     };
-    finish(&run, Queue::Paced, outcome_at).await;
+
+    // A declaration that arrives late creates the schedule again after its deletion.
+    let extra_s = if may_return { LATE_CALL_S } else { 0 };
+    finish(&run, Queue::Paced, extra_s, outcome_at).await;
 }
 
 async fn set_paused(run: &Run, paused: bool) -> Call {
@@ -100,11 +113,11 @@ async fn wait_for_message(run: &Run, queue: Queue, number: u64) {
     run.world.wait_for(async || has_delivered(run, queue, number).then_some(())).await;
 }
 
-/// Deletes a schedule, and records a send for each due time.
-async fn finish(run: &Run, queue: Queue, outcome_at: impl Fn(u64) -> Outcome) {
+/// Deletes a schedule, and records a send for each due time until `extra_s` seconds from now.
+async fn finish(run: &Run, queue: Queue, extra_s: u64, outcome_at: impl Fn(u64) -> Outcome) {
     let request = DeleteScheduleRequest { queue: queue.name().to_owned(), name: NAME.to_owned() };
     insist(run, &request).await;
-    for number in 0..=now().as_secs() + 1 {
+    for number in 0..=now().as_secs() + 1 + extra_s {
         let due = Duration::from_secs(number);
         run.history.borrow_mut().sent.push(Sent {
             queue,
