@@ -105,6 +105,23 @@ fn a_node_that_is_cut_off_serves_no_stale_read() {
 }
 
 #[test]
+fn a_node_that_gets_heartbeats_but_no_entries_is_not_ready() {
+    let drop_large_packets = async |cluster: &Cluster| {
+        // The entries that the node misses meanwhile no longer fit into a small packet.
+        cluster.inject(Fault::Links(Links::cut(vec![3], vec![1, 2])));
+        sleep(Duration::from_secs(3)).await;
+        cluster.heal_all();
+        cluster.inject(Fault::Links(Links::without_large_packets(vec![3], vec![1, 2])));
+
+        sleep(Duration::from_secs(10)).await;
+        let readiness = cluster.check_ready(3).await;
+        assert!(readiness.is_err_and(|reason| reason.contains("behind")));
+    };
+    let report = run_plan(Plan::quiet(1), || (), drop_large_packets);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
+#[test]
 fn no_share_is_said_to_have_arrived_while_its_ledger_stalls() {
     let stall_ledger = async |cluster: &Cluster| {
         let shard = SetId(1).ledger_shard().0;

@@ -113,6 +113,11 @@ impl Links {
         Self { from, to: vec![to], is_mutual: false, packets: Packets::ToPort(GRPC_PORT), effect }
     }
 
+    /// Heartbeats still pass, and batches of entries do not.
+    pub(crate) fn without_large_packets(from: Vec<u64>, to: Vec<u64>) -> Self {
+        Self { packets: Packets::LargerThan(SMALL_PACKET_BYTES), ..Self::cut(from, to) }
+    }
+
     pub(crate) fn throttled(from: Vec<u64>, to: Vec<u64>) -> Self {
         Self { effect: LinkEffect::Throttle(100_000), ..Self::cut(from, to) }
     }
