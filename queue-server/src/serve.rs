@@ -477,6 +477,7 @@ pub(crate) fn replica_config(config: &Config, tls_listeners: &TlsListeners) -> R
         scrub: ScrubSchedule::default(),
         zone: config.zone.clone().unwrap_or_default(),
         shards_per_unit: 1,
+        has_follower_reads: false,
     }
 }
 

@@ -306,6 +306,7 @@ async fn open_replica(
         scrub: ScrubSchedule::default(),
         zone: config.zone.clone(),
         shards_per_unit: SHARDS_PER_SET,
+        has_follower_reads: true,
     };
     Ok(RaftNode::open_on(volume, replica_config)?.with_row_store_memory(config.row_store_mib))
 }

@@ -84,6 +84,9 @@ pub struct RaftNodeConfig {
     pub zone: String,
     /// How many consecutive shards are placed as one unit, with the same members. At least 1.
     pub shards_per_unit: u32,
+    /// Whether calls read this node's replicas, also where it is a follower. Such a node cannot
+    /// serve a shard whose entries it lacks. Otherwise the node forwards all calls to the leader.
+    pub has_follower_reads: bool,
 }
 
 /// How long the log's fsyncs take. The durations are 0 before the first one.

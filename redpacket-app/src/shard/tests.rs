@@ -32,6 +32,7 @@ async fn start(node: u64, listener: TcpListener, members: BTreeMap<u64, String>)
         scrub: ScrubSchedule::default(),
         zone: String::new(),
         shards_per_unit: 1,
+        has_follower_reads: true,
         tls: None,
     });
     let replica = replica.expect("the replica opens");

@@ -1,8 +1,9 @@
 //! Whether a load balancer should send requests to this node.
 //!
-//! A node is ready if it can serve some shard: it leads one, or reaches the leader of one. It is not
-//! ready while it starts, or while another node would serve better because this one is sick. The
-//! failure of one shard, or of the directory's majority, leaves the nodes ready for the other shards.
+//! A node is ready if it can serve some shard: it leads one, or reaches the leader of one. With
+//! follower reads it must also receive that shard's entries. It is not ready while it starts, or
+//! while another node would serve better because this one is sick. The failure of one shard, or of
+//! the directory's majority, leaves the nodes ready for the other shards.
 //!
 //! The reasons are public, so they have no user data.
 
@@ -51,7 +52,12 @@ impl RaftNode {
             reasons.extend(self.start_up_reasons(&statuses));
         }
         if reasons.is_empty() && !self.can_serve_any_unit(&statuses, Lookups::Any) {
-            reasons.push("this node reaches no shard that has a leader and a majority".to_owned());
+            let reason = if statuses.iter().any(|status| self.is_too_stale(status)) {
+                "this node is behind the leaders of its shards"
+            } else {
+                "this node reaches no shard that has a leader and a majority"
+            };
+            reasons.push(reason.to_owned());
         }
 
         self.was_ready.fetch_or(reasons.is_empty(), Ordering::Relaxed);
@@ -87,7 +93,7 @@ impl RaftNode {
         let own: BTreeMap<ShardId, bool> = statuses
             .iter()
             .filter(|status| status.voters.contains(&self.node()))
-            .map(|status| (status.shard, status.health.can_serve))
+            .map(|status| (status.shard, status.health.can_serve && !self.is_too_stale(status)))
             .collect();
         let shards: Vec<ShardId> = (1..=self.shard_count()).map(ShardId).collect();
         let mut units = shards.chunks(self.shards_per_unit() as usize);
@@ -107,6 +113,11 @@ impl RaftNode {
             }
             can_serve_all
         })
+    }
+
+    /// Whether calls would wait in vain for this replica to catch up.
+    const fn is_too_stale(&self, status: &ShardStatus) -> bool {
+        self.config.has_follower_reads && status.health.lacks_entries
     }
 
     fn reaches_remote_leader(&self, shard: ShardId, lookups: Lookups) -> bool {

@@ -61,6 +61,9 @@ pub struct ReplicaHealth {
     pub can_serve: bool,
     /// An entry was committed seconds ago, and this replica has not applied it.
     pub is_behind: bool,
+    /// An entry was committed seconds ago, and this replica has not even received it. That is never
+    /// true of a majority.
+    pub lacks_entries: bool,
     /// Entries have been waiting for seconds to be committed or applied, and none was applied.
     pub is_stalled: bool,
     /// The replica is sick, and another voter is healthier.
@@ -278,6 +281,7 @@ impl<M: Machine> RaftGroup<M> {
             is_cut_off,
             can_serve: (findings.has_served || is_led) && !state.is_unavailable(),
             is_behind: state.is_behind(status.applied),
+            lacks_entries: state.is_behind(status.committed),
             is_stalled: stall >= state.timers.hanging_after(),
             has_healthier_peer: findings.has_healthier_peer,
             lacks_space: status.role == Role::Leader && self.check_known_space().is_err(),
@@ -359,7 +363,7 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
     let state = &shard.0.health;
     let status = shard.status();
 
-    state.commit_times.lock().record(status.committed);
+    state.commit_times.lock().record(status.cluster_committed);
     let has_working_leader = has_working_leader(shard, &status);
     observe_progress(state, &status, has_working_leader);
 

@@ -98,8 +98,11 @@ pub struct ShardStatus {
     pub last: u64,
     /// The term of that entry.
     pub last_term: u64,
-    /// Last index known to be committed.
+    /// Last index in this replica's log that is known to be committed.
     pub committed: u64,
+    /// Last index that a leader has reported as committed. Heartbeats carry it, so it can exceed
+    /// this replica's log.
+    pub cluster_committed: u64,
     /// Last index applied.
     pub applied: u64,
     /// Index of the newest snapshot.
@@ -324,6 +327,7 @@ impl<M: Machine> RaftGroup<M> {
             last: metrics.last_log_index.unwrap_or(0),
             last_term: self.0.log.state().last.map_or(0, |id| id.leader_id.term),
             committed: index_of(&metrics.local_committed),
+            cluster_committed: index_of(&metrics.cluster_committed.max(metrics.local_committed)),
             applied,
             snapshot: index_of(&metrics.snapshot),
             purged: index_of(&metrics.purged),

@@ -290,6 +290,7 @@ impl LoopbackCluster {
             scrub: self.scrub,
             zone: format!("z{}", node.div_ceil(2)),
             shards_per_unit: 2,
+            has_follower_reads: false,
         };
         let volume = self.volumes.get(&node).cloned();
         let volume = volume.unwrap_or_else(|| Volume::of(&config.data_dir));

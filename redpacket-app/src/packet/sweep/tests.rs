@@ -45,6 +45,7 @@ async fn start(data: &TempDir) -> Arc<SetShards> {
         scrub: ScrubSchedule::default(),
         zone: String::new(),
         shards_per_unit: 1,
+        has_follower_reads: true,
         tls: None,
     });
     let node = Arc::new(node.expect("the replica opens"));

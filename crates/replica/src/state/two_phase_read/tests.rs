@@ -73,6 +73,7 @@ async fn start(data: &TempDir) -> (RaftNode, RaftGroup<Store>) {
         scrub: ScrubSchedule::default(),
         zone: String::new(),
         shards_per_unit: 1,
+        has_follower_reads: false,
         tls: None,
     });
     let node = node.expect("the replica opens");
