@@ -289,6 +289,9 @@ pub struct QueueContents {
 /// that exists as long as the result.
 pub trait ShardReader: Sync {
     /// Reads the queue `name`.
+    ///
+    /// Fails if the backup lacks the queue, if a migration had split it between two shards, if
+    /// `cluster_keys` do not open the data keys, or if a shard is missing or cannot be loaded.
     fn read_queue(
         &self,
         backup: Backup,
@@ -298,6 +301,8 @@ pub trait ShardReader: Sync {
     ) -> BoxFuture<'static, Result<QueueContents, ReadError>>;
 
     /// Whether the messages can be decrypted with these cluster keys.
+    ///
+    /// Fails if the directory's shard is missing or cannot be loaded. Wrong keys are `Ok(false)`.
     fn can_decrypt(
         &self,
         backup: Backup,

@@ -26,7 +26,7 @@ pub trait Interceptor<M: Machine> {
         rows: &mut Rows,
     ) -> M::Reply;
 
-    /// See [`Machine::deliver`].
+    /// See [`Machine::deliver`]. An error rejects the record.
     fn deliver(
         &self,
         machine: &mut M,

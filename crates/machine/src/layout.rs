@@ -67,7 +67,7 @@ pub trait Layout: Sized {
     /// Appends the value.
     fn encode(&self, out: &mut Writer);
 
-    /// Decodes one value.
+    /// Decodes one value. Fails if the bytes end before it, are invalid, or need a newer build.
     fn decode(input: &mut Reader) -> Result<Self, DecodeError>;
 
     /// The approximate encoded size, for the allocation of a buffer. Worth implementing for large
@@ -83,7 +83,8 @@ pub trait Layout: Sized {
         out.finish()
     }
 
-    /// Decodes a value that must take all of `bytes`.
+    /// Decodes a value that must take all of `bytes`. Fails as `decode` does, and with `Trailing`
+    /// if bytes are left over.
     fn from_bytes(bytes: &Bytes) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes.clone());
         let value = Self::decode(&mut input)?;
@@ -441,7 +442,7 @@ impl Reader {
         Ok(u8::from_be_bytes(self.array()?))
     }
 
-    /// A bool. Bytes other than 0 and 1 are invalid.
+    /// A bool. Fails with `Invalid` for a byte other than 0 and 1.
     #[inline]
     pub fn bool(&mut self) -> Result<bool, DecodeError> {
         match self.u8()? {
@@ -488,7 +489,7 @@ impl Reader {
         self.raw(count)
     }
 
-    /// A UTF-8 string with a u32 length.
+    /// A UTF-8 string with a u32 length. Fails with `Invalid` if the bytes are not UTF-8.
     pub fn str(&mut self) -> Result<String, DecodeError> {
         let count = usize::try_from(self.u32()?).map_err(|_| DecodeError::Short)?;
 
@@ -501,7 +502,8 @@ impl Reader {
         text
     }
 
-    /// Reads what [`Writer::option`] wrote.
+    /// Reads what [`Writer::option`] wrote. Fails if the first byte is neither 0 nor 1, or if the
+    /// value does not decode.
     pub fn option<T: Layout>(&mut self) -> Result<Option<T>, DecodeError> {
         if self.bool()? { T::decode(self).map(Some) } else { Ok(None) }
     }

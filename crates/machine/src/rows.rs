@@ -72,6 +72,9 @@ pub struct ScanRange<'a> {
 pub type RowVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 
 /// Committed rows and bodies.
+///
+/// Each method fails if the disk cannot be read or the data is damaged. A row or a body that does
+/// not exist is `None`, and not an error.
 pub trait RowSource {
     /// The row under `key`.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreFailure>;

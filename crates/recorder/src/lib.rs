@@ -31,7 +31,7 @@ pub fn folder_of<M: Machine>() -> Option<PathBuf> {
     Some(folder.join(std::any::type_name::<M>()))
 }
 
-/// Records the entries, and passes them to [`Host::apply`].
+/// Records the entries, and passes them to [`Host::apply`]. Fails as that does.
 pub fn apply<M: Machine>(
     host: &mut Host<M>,
     entries: &[(LogIndex, Bytes)],
@@ -43,7 +43,7 @@ pub fn apply<M: Machine>(
     host.apply(entries, store)
 }
 
-/// Records the command, and passes it to [`MemoryStore::run`].
+/// Records the command, and passes it to [`MemoryStore::run`]. Fails as that does.
 pub fn run<M: Machine>(
     store: &mut MemoryStore,
     host: &mut Host<M>,

@@ -156,7 +156,7 @@ impl RaftNode {
         Self::open_on(Volume::of(&config.data_dir), config)
     }
 
-    /// As [`Self::open`]. `volume` reports the space for the data directory.
+    /// As [`Self::open`], with the same errors. `volume` reports the space for the data directory.
     pub fn open_on(volume: Volume, config: RaftNodeConfig) -> Result<Self, StartError> {
         fs::create_dir_all(&config.data_dir)?;
         let lock = File::options()
@@ -598,6 +598,8 @@ impl RaftNode {
     }
 
     /// As [`Self::export`], without the files: the last part has the hash of all rows.
+    ///
+    /// Errors: `NotOpen` if this node has no replica of the shard. Later ones arrive in the stream.
     pub fn export_hash(&self, id: ShardId, at: Option<u64>) -> Result<ExportStream, ShardError> {
         Ok(self.shards.find(id)?.export_hash(at))
     }

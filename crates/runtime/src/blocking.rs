@@ -45,6 +45,8 @@ pub const fn is_simulated() -> bool {
 }
 
 /// As [`run_blocking`], but `work` may wait for async tasks, except in a simulation ([`is_simulated`]).
+///
+/// Fails if `work` panics, or if the runtime stops. In a simulation the panic reaches the caller.
 pub async fn run_on_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {

@@ -39,6 +39,9 @@ impl TcpListener {
     }
 
     /// The next connection, and the address of its peer.
+    ///
+    /// Fails if the process may open no more files, or if the peer has aborted the connection. The
+    /// listener can still be used then.
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         match &self.0 {
             ListenerKind::System(listener) => {
@@ -54,7 +57,7 @@ impl TcpListener {
         }
     }
 
-    /// The address that the socket is bound to.
+    /// The address that the socket is bound to. Fails only if `getsockname` does.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         match &self.0 {
             ListenerKind::System(listener) => listener.local_addr(),
@@ -114,7 +117,8 @@ impl TcpStream {
         }
     }
 
-    /// Sends each write at once, without Nagle's algorithm.
+    /// Sends each write at once, without Nagle's algorithm. Fails if the system refuses
+    /// `TCP_NODELAY`, as some do once the peer has reset the connection.
     pub fn set_nodelay(&self) -> io::Result<()> {
         match &self.0 {
             StreamKind::System(stream) => stream.set_nodelay(true),
@@ -123,7 +127,8 @@ impl TcpStream {
         }
     }
 
-    /// Copies received bytes without consuming them, and returns their number.
+    /// Copies received bytes without consuming them, and returns their number. Fails if the
+    /// connection is broken. The end of the stream is `Ok(0)`.
     pub fn poll_peek(
         &self,
         context: &mut Context<'_>,

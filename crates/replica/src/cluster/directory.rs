@@ -35,6 +35,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub struct InvalidZone;
 
 /// Checks the name of a zone on a command line. The empty text is no zone.
+///
+/// Fails if it is longer than `MAX_ZONE_BYTES`, or has a character other than ASCII letters,
+/// digits, `-`, `_` and `.`.
 pub fn parse_zone(text: &str) -> Result<String, InvalidZone> {
     let has_allowed_bytes =
         text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));

@@ -368,7 +368,10 @@ impl ProposalTarget for AnyShard<'_> {
 impl RaftNode {
     /// Runs a request at the leader of any shard, which may be this node. It finds the leader, gives
     /// an attempt up when the leader changes, and retries while that is safe and `retries` has time
-    /// left. Returns the result of the last attempt; see also [`Retries::is_in_doubt`].
+    /// left. See also [`Retries::is_in_doubt`].
+    ///
+    /// Errors: that of the last attempt. If `retries` is then in doubt, the request may have been
+    /// applied, whatever the error says.
     pub async fn ask_leader<R: LeaderRequest>(
         &self,
         id: ShardId,
@@ -404,6 +407,8 @@ impl RaftNode {
 
     /// As [`Self::find_leader`], for redirecting a client. This node would not learn of a redirect
     /// to the wrong node, so it looks the leader up again unless the last lookup is recent.
+    ///
+    /// Fails with `NoLeader` if no leader is found.
     pub async fn find_current_leader(&self, id: ShardId) -> Result<Leader, ShardError> {
         let since = Instant::now().checked_sub(CURRENT_FOR);
         self.shards.find_leader(id, since).await.ok_or(ShardError::NoLeader)
@@ -442,6 +447,9 @@ impl RaftNode {
     }
 
     /// As [`crate::RaftGroup::propose_via_leader`], for any shard with the state machine `M`.
+    ///
+    /// After `Unknown` the command may have been applied. Fails with `NotApplied` if the command
+    /// needs a higher feature level than the cluster has.
     pub async fn propose_in<M: Machine>(
         &self,
         id: ShardId,

@@ -56,6 +56,9 @@ pub(crate) trait ShardRpc: Send + Sync + 'static {
 pub trait ForwardedCallHandler: Send + Sync + 'static {
     /// Runs a call. `payload` and the response are opaque to this crate. The future is dropped if
     /// the caller gives up.
+    ///
+    /// An error reaches the caller as `Broken`, which means that the call may have run. So a
+    /// refusal belongs in the response.
     fn run(&self, payload: Bytes) -> BoxFuture<'_, Result<Bytes, ShardError>>;
 }
 

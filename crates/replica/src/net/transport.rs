@@ -78,6 +78,8 @@ pub(crate) type ResponseStream = BoxStream<'static, Result<Bytes, TransportError
 /// Sends messages to other nodes.
 pub trait Transport: Send + Sync + 'static {
     /// Sends a request and waits for its response.
+    ///
+    /// After `Unreachable` the request has not arrived. After `Broken` it may have.
     fn call(
         &self,
         class: ConnectionClass,
@@ -86,6 +88,8 @@ pub trait Transport: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 
     /// Sends pipelined requests. The responses have the same order.
+    ///
+    /// Fails if the stream cannot be opened. Later errors arrive among the responses.
     fn stream(
         &self,
         class: ConnectionClass,

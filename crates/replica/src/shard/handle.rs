@@ -118,6 +118,8 @@ pub(super) struct ShardInner<M: Machine> {
 /// Chooses a leader's commands for expired timers, with knowledge that the state machine lacks.
 pub trait TimerSource<M: Machine>: Send + Sync {
     /// As [`Machine::due`]. It is called again if its rows were not in memory.
+    ///
+    /// Errors: a read of `rows` failed.
     fn next_command(
         &self,
         machine: &M,

@@ -37,7 +37,8 @@ pub trait LeaderRequest: Send + Sync {
     type Error: Send;
 
     /// Runs the request on this node. Returns `None` if it must be sent to the leader instead.
-    /// `time_left` is the time until the deadline of the [`Retries`].
+    /// `time_left` is the time until the deadline of the [`Retries`]. After an error, `classify`
+    /// decides whether the request is retried.
     fn run_here(
         &self,
         _time_left: Duration,
@@ -48,7 +49,8 @@ pub trait LeaderRequest: Send + Sync {
     /// The message for a leader on another node.
     fn message(&self, time_left: Duration) -> LeaderMessage;
 
-    /// Decodes the response to [`Self::message`].
+    /// Decodes the response to [`Self::message`]. Fails if the response reports an error, or does
+    /// not decode.
     fn decode_response(&self, leader: &Leader, response: Bytes)
     -> Result<Self::Reply, Self::Error>;
 
