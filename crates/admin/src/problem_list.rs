@@ -200,7 +200,7 @@ pub fn of_cluster(health: &HealthReport) -> Vec<Problem> {
         .collect()
 }
 
-/// What a caller learns in place of [`of_cluster`] if it may not read all names.
+/// Replaces [`of_cluster`] for a caller that may not read all names. It has only a summary.
 #[must_use]
 pub fn of_cluster_without_reasons(health: &HealthReport) -> Option<Problem> {
     if health.is_healthy() {

@@ -91,7 +91,7 @@ fn settings(
     Ok(builder)
 }
 
-/// What the variable should be, if it is not.
+/// Describes the expected value of a variable if `value` is invalid. `None` if it is valid.
 fn problem(name: &str, value: &str) -> Option<&'static str> {
     let (is_valid, expected) = if name.contains("ENDPOINT") || name.ends_with("_FULL_URI") {
         (is_url(value), "a URL such as https://HOST or http://HOST:PORT")

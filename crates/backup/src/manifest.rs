@@ -20,21 +20,21 @@ pub struct Header {
     pub key: String,
     /// Its number in the target, from 1.
     pub number: u64,
-    /// Its instant, in milliseconds since the Unix epoch.
+    /// The time of the backup, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// The id of the cluster, in hex.
     pub cluster: String,
-    /// The shards that could not be copied at that instant, such as "queue shard 2".
+    /// The shards that could not be copied at that time, such as "queue shard 2".
     pub lacks: Vec<String>,
-    /// The shards that contain queues. The directory does not count.
+    /// The number of shards that contain queues. The directory does not count.
     pub queue_shards: usize,
-    /// The shards of the payment server, with its directory.
+    /// The number of shards of the payment server, including its directory.
     pub app_shards: usize,
     /// The feature level that a queue node needs to restore it. 0 without that server.
     pub queue_level: u32,
     /// The same for the payment server.
     pub app_level: u32,
-    /// The size of all its files. Units: bytes.
+    /// The total size of its files, in bytes.
     pub bytes: u64,
     /// How many of those bytes this backup has stored itself, instead of reusing earlier chunks.
     pub new_bytes: u64,
@@ -93,7 +93,7 @@ pub struct BackupFile {
 /// A part of a file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Chunk {
-    /// The backup that has stored it.
+    /// The number of the backup that has stored it.
     pub backup: u64,
     /// The fingerprint of its key.
     pub key: String,

@@ -266,7 +266,7 @@ async fn read_chunk(
 pub struct StoredMessage {
     /// The message.
     pub message: Message,
-    /// When the delay ends with which it was sent, in milliseconds since the Unix epoch; 0 = it has none.
+    /// When its delay ends, in milliseconds since the Unix epoch. 0 if it was sent without a delay.
     pub due_ms: u64,
 }
 
@@ -279,7 +279,7 @@ pub struct QueueContents {
     pub attributes: QueueAttributes,
     /// What operators had overridden.
     pub overrides: Vec<Override>,
-    /// The messages of undecided transactions. They are not among `messages`.
+    /// The number of messages in undecided transactions. They are not among `messages`.
     pub half_messages: u64,
     /// All that were not acknowledged, always in the same order. That is the order of delivery within a group.
     pub messages: Box<dyn Iterator<Item = Result<StoredMessage, ReadError>> + Send>,

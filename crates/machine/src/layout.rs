@@ -70,7 +70,7 @@ pub trait Layout: Sized {
     /// Decodes one value. Fails if the bytes end before it, are invalid, or need a newer build.
     fn decode(input: &mut Reader) -> Result<Self, DecodeError>;
 
-    /// The approximate encoded size, for the allocation of a buffer. Worth implementing for large
+    /// The approximate encoded size in bytes, to allocate a buffer. Worth implementing for large
     /// values, because a buffer that grows copies its content.
     fn size_hint(&self) -> usize {
         64

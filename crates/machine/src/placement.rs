@@ -18,9 +18,9 @@ pub struct Candidate<N> {
     pub node: N,
     /// Its zone.
     pub zone: String,
-    /// The units in which it votes.
+    /// The number of units in which it votes.
     pub replicas: usize,
-    /// The units that it leads.
+    /// The number of units that it leads.
     pub leaders: usize,
 }
 

@@ -427,7 +427,7 @@ impl Rows {
     }
 
     /// As [`Self::keep_body`], but the bytes are stored once for all bodies with the same `content`.
-    /// That number stands for these bytes for ever, and no body has it.
+    /// `content` must always name the same bytes, and must not be the number of any body.
     pub fn share_body(&mut self, body: BodyRef, content: BodyRef, bytes: Bytes) {
         self.bodies.push((body, BodyChange::Share(content, bytes)));
     }

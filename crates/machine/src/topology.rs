@@ -26,7 +26,7 @@ pub struct Unit {
 /// The shards of a cluster, numbered from 1, and the zones of its nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct Topology {
-    /// It is 0 until there is a unit.
+    /// The number of consecutive shards that form a unit. It is 0 until there is a unit.
     #[bilrost(1)]
     pub shards_per_unit: u32,
     /// In the order of their shards.

@@ -183,7 +183,7 @@ impl ClusterClock {
         Self { system, suspended_ms, state: Mutex::new(state) }
     }
 
-    /// Makes the cluster time the system clock, whatever that does. It is for a test server.
+    /// Makes the cluster time follow the system clock, even if that jumps. It is for a test server.
     pub fn follow_all_steps(&self) {
         self.state.lock().follows_all_steps = true;
     }

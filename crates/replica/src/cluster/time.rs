@@ -14,9 +14,9 @@ use crate::shard::exchange_clocks;
      start the others, or correct their clocks"
 )]
 pub struct ClocksDisagree {
-    /// The nodes whose clocks are near the median.
+    /// The number of nodes whose clocks are near the median.
     pub agreeing: usize,
-    /// The nodes of the cluster.
+    /// The number of nodes in the cluster.
     pub nodes: usize,
 }
 

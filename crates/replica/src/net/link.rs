@@ -78,7 +78,7 @@ pub(super) struct Traffic {
 
 /// The link to one address, with its connections.
 pub(super) struct Link {
-    /// `None` if nobody has said which node has the address.
+    /// The id of the node at `address`, or `None` until one is registered.
     pub node: Option<u64>,
     pub address: String,
     pub route: watch::Sender<Route>,

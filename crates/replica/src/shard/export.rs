@@ -40,11 +40,11 @@ pub struct ExportPart {
     pub hash: Bytes,
     /// The file's name. Empty in the first and the last part.
     pub file: String,
-    /// The offset of this part in the file.
+    /// The offset of this part in the file, in bytes.
     pub offset: u64,
     /// The file's bytes from that offset. Empty if the receiver has the chunk already.
     pub data: Bytes,
-    /// The length and the id of the chunk. Set only in the first part of each chunk.
+    /// The length in bytes and the id of the chunk. Set only in the first part of each chunk.
     pub chunk: Option<(u64, Bytes)>,
 }
 
