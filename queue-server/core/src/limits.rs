@@ -305,11 +305,11 @@ pub const MAX_LEASE_MS: u64 = MAX_VISIBILITY_TIMEOUT_S as u64 * 1_000;
 
 /// Messages of one queue that are leased to consumers (SQS: 120,000).
 pub const MAX_IN_FLIGHT_PER_QUEUE: u64 = 200_000;
-/// Those of all queues of a shard together: about 150 bytes of memory each.
+/// Leased messages of all queues of a shard together: about 150 bytes of memory each.
 pub const MAX_IN_FLIGHT: u64 = 2_000_000;
 /// Half messages of one queue.
 pub const MAX_HALF_MESSAGES_PER_QUEUE: u64 = 10_000;
-/// Those of all queues of a shard together: about 150 bytes of memory each.
+/// Half messages of all queues of a shard together: about 150 bytes of memory each.
 pub const MAX_HALF_MESSAGES: u64 = 500_000;
 /// Longest time between two checks of a half message.
 pub const MAX_CHECK_INTERVAL_MS: u64 = 3_600_000;
@@ -375,7 +375,7 @@ pub(crate) const MAX_CHECKED_DELAYS: usize = 4_096;
 pub const MAX_FORWARD_BATCH: usize = 256;
 /// Bytes of such a batch, unless it has only one copy.
 pub const MAX_FORWARD_BATCH_BYTES: usize = 1024 * 1024;
-/// Items of one tick that redrive.
+/// Items of one tick that are steps of redrives.
 pub const MAX_TICK_REDRIVES: usize = 8;
 /// Items of one tick that migrate queues.
 pub const MAX_TICK_MIGRATIONS: usize = 4;

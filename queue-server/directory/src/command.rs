@@ -95,8 +95,8 @@ pub enum DirectoryCommand {
         /// The name.
         #[bilrost(1)]
         name: String,
-        /// Its token before the queue was found missing. After a later assignment the report is
-        /// ignored.
+        /// The fencing token that the name had before the queue was found missing. The report is
+        /// ignored if the name has been assigned again since.
         #[bilrost(2)]
         token: u64,
     },

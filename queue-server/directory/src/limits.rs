@@ -22,9 +22,9 @@ pub const MAX_KEY_ID_BYTES: usize = 64;
 pub const MAX_ROLE_NAME_BYTES: usize = 64;
 /// Bytes of the issuer, the audience, the claim or the subject that a role trusts.
 pub const MAX_TRUST_TEXT_BYTES: usize = 255;
-/// The shortest limit that a role can have for its sessions.
+/// The shortest limit that a role can have for its sessions. Units: seconds.
 pub const MIN_SESSION_S: u32 = 60;
-/// The longest limit that a role can have for its sessions. Source: IAM.
+/// The longest limit that a role can have for its sessions. Units: seconds. Source: IAM.
 pub const MAX_SESSION_S: u32 = 12 * 3_600;
 /// Hosts and networks to which a quota allows pushes.
 pub const MAX_PUSH_DESTINATIONS: usize = 64;

@@ -20,7 +20,7 @@ pub struct Quota {
     /// A name, or a prefix followed by `*`.
     #[bilrost(1)]
     pub pattern: String,
-    /// Queues.
+    /// The number of queues with names that match the pattern.
     #[bilrost(2)]
     pub max_queues: Option<u64>,
     /// Bytes of the stored messages, each with [`tercet_queue_core::limits::MESSAGE_OVERHEAD_BYTES`].

@@ -500,7 +500,8 @@ pub struct NewMessage {
     /// What the unique key means.
     #[bilrost(12)]
     pub unique_mode: UniqueMode,
-    /// Set if the body is sealed: the size that counts towards the limit of the queue.
+    /// Set if the body is sealed: the size of the body and its attributes before sealing, which
+    /// counts towards the `max_message_bytes` of the queue. Units: bytes.
     #[bilrost(13)]
     pub sealed_size: Option<u32>,
     /// The time from the send of a half message to its first check. The default is that of the

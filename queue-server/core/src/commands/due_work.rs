@@ -90,7 +90,7 @@ pub enum DueWork {
         /// The queue.
         #[bilrost(1)]
         queue: QueueId,
-        /// The first event that is not erased yet.
+        /// The number of the first event that is not erased yet.
         #[bilrost(2)]
         from: u64,
         /// The end of the range, exclusive.

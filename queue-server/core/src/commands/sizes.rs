@@ -31,6 +31,9 @@ const ATTRIBUTE_FRAMING_BYTES: usize = 1_024;
 
 impl Command {
     /// Refuses a command that exceeds a limit whatever the state. These refusals precede all others.
+    ///
+    /// Refuses: with the refusal of the limit that is exceeded, such as `CountOutOfRange`,
+    /// `BodyTooLarge` or `SendTooLarge`; with `CommandTooLarge` if it has none of its own.
     pub fn check_sizes(&self) -> Result<(), Refusal> {
         match self {
             Self::Send { messages, .. } | Self::SendWithKey { messages, .. } => {

@@ -12,7 +12,7 @@ use crate::model::ids::QueueId;
 /// A number of messages, and their bytes as a quota counts them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MessageVolume {
-    /// The number.
+    /// The number of messages.
     pub count: u64,
     /// The bytes, with [`MESSAGE_OVERHEAD_BYTES`] for each message.
     pub bytes: u64,

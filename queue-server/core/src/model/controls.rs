@@ -10,7 +10,7 @@ pub struct Rate {
     /// Deliveries, or 0 for no limit.
     #[bilrost(1)]
     pub count: u32,
-    /// Units: seconds.
+    /// The period in which `count` deliveries are allowed. Units: seconds.
     #[bilrost(2)]
     pub period_s: u32,
 }

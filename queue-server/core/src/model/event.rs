@@ -8,6 +8,8 @@ use crate::model::ids::{MessageId, QueueId};
 /// What happened. Each variant documents the meaning of [`QueueEvent::detail`] ("Detail") and
 /// [`QueueEvent::other`] ("Other queue"). A *position* locates a message in its queue, and a *lane*
 /// is an ordered list of messages within a queue.
+///
+/// A detail that is a time or a deadline is in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Enumeration)]
 pub enum EventKind {
     /// Sent. Detail: its position, or 0 if it is delayed.

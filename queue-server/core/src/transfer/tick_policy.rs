@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-/// The leader's part in a tick. Its answers never reach `apply`, except through the tick.
+/// Gives the search for due work the data keys and quotas of the leader. The answers only decide
+/// what the proposed tick contains; `apply` never calls this.
 pub trait TickPolicy {
     /// The plaintext of a stored body, or `None` if the leader lacks its key.
     fn open(&self, stored: &Bytes) -> Option<Bytes>;
