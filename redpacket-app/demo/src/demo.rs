@@ -72,6 +72,9 @@ struct DemoReport {
 
 impl Demo {
     /// Prints the results. Returns whether payments went through the queue and all arrived once.
+    ///
+    /// Fails if the cluster or its users cannot be started, a fault cannot be injected, no audit is
+    /// possible, or the JSON file cannot be written. A signal ends it with `Interrupted`.
     pub async fn run(self) -> Result<bool, Error> {
         let seed = self.seed.unwrap_or_else(rand::random);
         let path = self.dir.clone().unwrap_or_else(|| temporary_dir(seed));

@@ -26,7 +26,7 @@ pub struct Sets {
     pub count: NonZeroU16,
 }
 
-/// A client of the HTTP API of all app nodes.
+/// A client of the HTTP API of all app nodes. Fails with `NoApp` if the cluster has none.
 pub fn phone_client(cluster: &ClusterFile) -> Result<PhoneClient, Error> {
     let addresses = cluster.app.iter().map(|node| node.http.clone()).collect();
     let client = PhoneClient::new(addresses, &connection::connector()).map_err(|_| Error::NoApp)?;
@@ -34,6 +34,7 @@ pub fn phone_client(cluster: &ClusterFile) -> Result<PhoneClient, Error> {
 }
 
 /// A client of the app's queue cluster, for [`Sets::queued_credits`].
+/// Fails if the cluster has no queue node, or an address is invalid.
 pub fn queue_client(cluster: &ClusterFile) -> Result<Client, Error> {
     let config = connection::client_config(cluster.addresses(NodeKind::Queue));
     Ok(Client::new(config).map_err(Error::call("queue"))?.with_timeout(COUNT_TIMEOUT))

@@ -39,7 +39,7 @@ pub enum Discrepancy {
         account: AccountKey,
         /// The balance in its row.
         stored: Fen,
-        /// The sum of its entries.
+        /// The sum of its entries, in fen.
         summed: i128,
     },
     /// A checksum over all accounts or orders does not match the journal and the open rows.
@@ -68,7 +68,7 @@ pub enum Discrepancy {
     SumNotZero {
         /// The currency.
         currency: Currency,
-        /// Their sum.
+        /// Their sum, in fen.
         sum: i128,
     },
     /// The balance of the suspense account, which has the money that could not be credited, is not
@@ -76,9 +76,9 @@ pub enum Discrepancy {
     SuspenseDiffers {
         /// The currency.
         currency: Currency,
-        /// The balance.
+        /// The balance, in fen.
         stored: i128,
-        /// The sum of the items.
+        /// The sum of the items, in fen.
         counted: i128,
     },
     /// The statement of an account does not match its journal entries.

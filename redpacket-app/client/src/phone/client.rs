@@ -27,6 +27,9 @@ use crate::limits::{
 /// Calls go to one node until it fails, and then to the next. A call is repeated with the same ids
 /// until the server replies or refuses, or until its timeout. If its future is dropped, the outcome
 /// is unknown.
+///
+/// A call fails if the server refuses it, or if no attempt gets a valid reply before the timeout.
+/// Its `PhoneError` says whether it may have been applied.
 #[derive(Clone, Debug)]
 pub struct PhoneClient {
     nodes: Arc<[ConnectionPool]>,

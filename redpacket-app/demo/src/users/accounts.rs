@@ -64,6 +64,8 @@ impl SimulatedUsers {
 
     /// Compares all account statements with the reference model, and runs the servers' audit. Waits
     /// a limited time for missing credits.
+    ///
+    /// Differences are returned in the result. Fails if no app node completes the audit.
     pub async fn check(&self, cluster: &ClusterFile) -> Result<PaymentResults, Error> {
         let other = self.repeat_unanswered_opens().await;
         let mut differences = StatementDifferences { other, ..StatementDifferences::default() };

@@ -192,6 +192,9 @@ impl SimulatedPage {
     }
 
     /// Goes through the form and the payment sheet. Returns the packet's id.
+    ///
+    /// Fails if one of its calls is refused, or is not answered in time. The error is that of the
+    /// last attempt, so an earlier attempt may still have sent the packet.
     pub async fn send(&self, packet: &NewPacket) -> Result<Id, PhoneError> {
         let session = self.session();
         self.call(TAPPERS, READ_TIMEOUT, |client| async move {

@@ -26,6 +26,9 @@ const CONCURRENT_SIGN_UPS: usize = 12;
 
 impl SimulatedUsers {
     /// Signs up users with an opening balance, and creates their chats.
+    ///
+    /// Fails if the cluster has no app node, or if a call is refused or not answered in time. The
+    /// users and chats that were created until then remain.
     pub async fn sign_up(
         cluster: &ClusterFile,
         settings: UserSettings,

@@ -45,7 +45,7 @@ async fn keep_acting(users: Arc<SimulatedUsers>, is_stopped: Arc<AtomicBool>) {
 }
 
 impl SmallLoad {
-    /// Signs the users up, and lets them begin.
+    /// Signs the users up, and lets them begin. Fails if a user or a chat cannot be created.
     pub async fn start(cluster: &ClusterFile, seed: u64) -> Result<Self, Error> {
         let settings = UserSettings {
             chats: CHATS,
