@@ -16,12 +16,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt as _;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tercet_machine::RequestId;
@@ -69,8 +67,6 @@ const LEASE: Duration = POST_TIMEOUT.saturating_add(Duration::from_secs(15));
 const MISSING_KEY_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a failed proposal: about the duration of an election.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// The pause before a dispatcher that has panicked starts again.
-const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// The shortest interval between two checks for visible messages.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often the addresses of the cluster's nodes are resolved.
@@ -185,11 +181,7 @@ async fn keep_dispatching(pusher: Pusher) {
     // The workers outlive a panic of their dispatcher, so the next one must know them.
     let workers = Arc::new(ActiveWorkers::default());
 
-    while AssertUnwindSafe(dispatch(&pusher, &workers)).catch_unwind().await.is_err() {
-        let shard = pusher.shard.id().0;
-        tracing::error!(shard, "the dispatcher of pushes has panicked, and starts again");
-        sleep(RESTART_PAUSE).await;
-    }
+    while pusher.shard.needs_restart("pushes", Box::pin(dispatch(&pusher, &workers))).await {}
 }
 
 /// Starts a worker for each subscription that has visible messages and no worker. Checks again
@@ -700,6 +692,8 @@ impl Pusher {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
     use crate::service::test_node::TestNode;
 

@@ -16,7 +16,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::handle::RaftGroup;
 use super::peer_queries::exchange_clocks;
-use super::restart::needs_restart;
 use super::retention::Retention;
 use crate::clock::ShardTime;
 use crate::limits::KEEP_ALIVE_INTERVAL_MS;
@@ -37,7 +36,7 @@ const SYNCHRONIZE_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
     // This outlives a panic, so that the log is purged even if the timers panic in every round.
     let mut retention = Retention::default();
-    while needs_restart(&shard, "maintenance", Box::pin(maintain(&shard, &mut retention))).await {}
+    while shard.needs_restart("maintenance", Box::pin(maintain(&shard, &mut retention))).await {}
 }
 
 async fn maintain<M: Machine>(shard: &RaftGroup<M>, retention: &mut Retention) {

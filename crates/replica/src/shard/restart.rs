@@ -22,21 +22,20 @@ pub(super) fn spawn<M: Machine, F: Future<Output = ()> + Send + 'static>(
 ) -> JoinHandle<()> {
     let shard = shard.clone();
     tercet_runtime::spawn(async move {
-        while needs_restart(&shard, name, Box::pin(start(shard.clone()))).await {}
+        while shard.needs_restart(name, Box::pin(start(shard.clone()))).await {}
     })
 }
 
-/// Runs a task. If it panics, this returns true after a pause, unless the shard has closed.
-pub(super) async fn needs_restart<M: Machine>(
-    shard: &RaftGroup<M>,
-    name: &'static str,
-    task: impl Future<Output = ()>,
-) -> bool {
-    // Only `apply` changes the state machine, so the panic of a task leaves it intact.
-    if AssertUnwindSafe(task).catch_unwind().await.is_ok() {
-        return false;
-    }
+impl<M: Machine> RaftGroup<M> {
+    /// Runs a background task of this replica. If it panics, this returns true after a pause,
+    /// unless the replica has closed.
+    pub async fn needs_restart(&self, name: &'static str, task: impl Future<Output = ()>) -> bool {
+        // Only `apply` changes the state machine, so the panic of a task leaves it intact.
+        if AssertUnwindSafe(task).catch_unwind().await.is_ok() {
+            return false;
+        }
 
-    tracing::error!(shard = shard.0.id.0, task = name, "a task has panicked; starting it again");
-    timeout(RESTART_PAUSE, shard.wait_closed()).await.is_err()
+        tracing::error!(shard = self.0.id.0, task = name, "a task has panicked; starting it again");
+        timeout(RESTART_PAUSE, self.wait_closed()).await.is_err()
+    }
 }
