@@ -103,7 +103,7 @@ impl ShardSetup {
         let (shard, proposer) = self.build_group(raft, state, log, leadership);
 
         self.router.add(self.id, Arc::new(RpcHandler::new(shard.clone())));
-        let mut tasks = vec![tercet_runtime::spawn(proposer.run(shard.0.closed.subscribe()))];
+        let mut tasks = vec![tercet_runtime::spawn(proposer.run(shard.clone()))];
         tasks.extend(self.spawn_tasks(&shard));
         // A replica that was deleted keeps its vote, and must not initialize the shard again.
         let has_only_voted = last_index.is_none() && log_state.cleared.is_none();

@@ -14,12 +14,15 @@ use std::time::Duration;
 use openraft::Raft;
 use openraft::errors::{ClientWriteError, ForwardToLeader};
 use openraft::raft::ClientWriteResult;
-use tercet_machine::{Answer, Command, EntryWriter, RequestId, SystemCommand, TimestampMs};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tercet_machine::{
+    Answer, Command, EntryWriter, Machine, RequestId, SystemCommand, TimestampMs,
+};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::errors::{Leader, ProposeError};
+use super::handle::RaftGroup;
 use super::leadership::Leadership;
 use super::write_pause::InFlightSlots;
 use crate::clock::MachineClock;
@@ -96,12 +99,17 @@ pub(super) struct Proposer {
 }
 
 impl Proposer {
-    /// Runs until the shard closes.
-    pub(super) async fn run(mut self, mut closed: watch::Receiver<bool>) {
+    /// Runs until the shard closes, and starts again after a panic. The commands of the unfinished
+    /// entry are then answered with `Unknown`, and the waiting ones keep their order.
+    pub(super) async fn run<M: Machine>(mut self, shard: RaftGroup<M>) {
+        let proposing = async {
+            while shard.needs_restart("proposer", Box::pin(self.propose_entries())).await {}
+        };
+
         tokio::select! {
-            () = self.propose_entries() => {}
+            () = proposing => {}
             // Dropping the receiver makes later proposals fail with "the replica is stopping".
-            _ = closed.wait_for(|closed| *closed) => {}
+            () = shard.wait_closed() => {}
         }
     }
 
