@@ -129,6 +129,37 @@ async fn a_receive_of_too_many_messages_is_refused_also_in_a_queue_for_large_mes
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_retry_of_a_receive_does_not_return_its_excess_messages_again() {
+    let node = TestNode::start().await;
+    node.create("q", QueueAttributes::default()).await;
+    let receive = ReceiveRequest {
+        queue: "q".to_owned(),
+        max_messages: 128,
+        lease_ms: Some(600_000),
+        wait_ms: Some(0),
+        ..Default::default()
+    };
+
+    // The small messages lower the mean size, so a receive leases all four large ones.
+    node.run(send_request(128, None)).await;
+    assert_eq!(node.run(receive.clone()).await.messages.len(), 128);
+    let messages = vec![NewMessage { body: vec![7; 1 << 20].into(), ..Default::default() }; 4];
+    node.run(SendRequest { queue: "q".to_owned(), messages, ..Default::default() }).await;
+
+    // Another consumer gets the excess message between the first attempt and the retry.
+    let first = ReceiveRequest { request: Some(node.new_request_id("q").await), ..receive.clone() };
+    assert_eq!(node.run(first.clone()).await.messages.len(), 3);
+    let excess = node.run(receive.clone()).await.messages;
+    assert_eq!(node.run(first).await.messages.len(), 3);
+
+    // That consumer's attempt still counts.
+    let receipts = excess.into_iter().map(|message| message.receipt).collect();
+    node.run(ReleaseRequest { queue: "q".to_owned(), receipts, ..Default::default() }).await;
+    let messages = node.run(receive).await.messages;
+    assert_eq!(messages.iter().map(|it| it.times_received).collect::<Vec<_>>(), [2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_notification_fits_into_a_reply_or_its_publish_is_refused() {
     let node = TestNode::start().await;
     let caller = Caller::keyless("test", Origin::LOCAL);
@@ -161,6 +192,7 @@ async fn a_notification_fits_into_a_reply_or_its_publish_is_refused() {
         let receive = ReceiveRequest {
             queue: "q".to_owned(),
             max_messages: 1,
+            lease_ms: Some(600_000),
             as_notifications: true,
             ..Default::default()
         };
@@ -169,6 +201,21 @@ async fn a_notification_fits_into_a_reply_or_its_publish_is_refused() {
         assert!(
             tercet_proto::Message::encoded_len(&reply) <= tercet_proto::limits::MAX_REPLY_BYTES
         );
+    }
+
+    // Both bodies fit into a reply, but only one notification does. The other uses up no attempt.
+    let messages = vec![NewPublication { body: vec![0; 400_000].into(), ..Default::default() }; 2];
+    node.run(PublishRequest { topic: "t".to_owned(), messages, ..Default::default() }).await;
+    for _ in 0..2 {
+        let receive = ReceiveRequest {
+            queue: "q".to_owned(),
+            max_messages: 10,
+            wait_ms: Some(10_000),
+            as_notifications: true,
+            ..Default::default()
+        };
+        let messages = node.run(receive).await.messages;
+        assert_eq!(messages.iter().map(|it| it.times_received).collect::<Vec<_>>(), [1]);
     }
 }
 

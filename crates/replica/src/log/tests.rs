@@ -146,6 +146,30 @@ async fn snapshot_ends_the_halt_of_a_shard() {
     assert_eq!(*state.halted.lock(), None);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn apply_batch_ends_at_one_mebibyte() {
+    let rows = Arc::new(MemoryRows::default());
+    let state = AppliedState::<EmptyMachine>::load(SHARD, rows, NodeMetadata::latest());
+    let state = Arc::new(state.expect("empty rows load"));
+    let engine = SimulatedLog::open(Arc::default(), Duration::default);
+    let log = ShardLog::open(SHARD, Arc::new(engine)).expect("an empty shard opens");
+    let mut apply_loop = ApplyLoop::new(Arc::clone(&state) as Arc<dyn Applier>, log);
+
+    // The entries cannot be decoded, so the halt shows when the first batch is applied.
+    let mut first_batch = Vec::new();
+    let entries = (1..=4).map(|index| {
+        if state.halted.lock().is_none() {
+            first_batch.push(index);
+        }
+
+        let log_id = LogId::new(LeaderId { term: 1, node_id: 1 }, index);
+        let payload = openraft::EntryPayload::Normal(Payload::new(vec![0x5a; 512 * 1024].into()));
+        Ok((Entry { log_id, payload }, None))
+    });
+    apply_loop.apply(futures::stream::iter(entries)).await.expect("a halt is no error");
+    assert_eq!(first_batch, [1, 2]);
+}
+
 #[test]
 fn host_cannot_be_read_while_rows_are_committed() {
     let state = Arc::new_cyclic(|state: &Weak<AppliedState<EmptyMachine>>| {
