@@ -206,17 +206,25 @@ async fn a_notification_fits_into_a_reply_or_its_publish_is_refused() {
     // Both bodies fit into a reply, but only one notification does. The other uses up no attempt.
     let messages = vec![NewPublication { body: vec![0; 400_000].into(), ..Default::default() }; 2];
     node.run(PublishRequest { topic: "t".to_owned(), messages, ..Default::default() }).await;
-    for _ in 0..2 {
-        let receive = ReceiveRequest {
-            queue: "q".to_owned(),
-            max_messages: 10,
-            wait_ms: Some(10_000),
-            as_notifications: true,
-            ..Default::default()
-        };
-        let messages = node.run(receive).await.messages;
-        assert_eq!(messages.iter().map(|it| it.times_received).collect::<Vec<_>>(), [1]);
-    }
+    let receive = ReceiveRequest {
+        queue: "q".to_owned(),
+        max_messages: 10,
+        lease_ms: Some(600_000),
+        wait_ms: Some(10_000),
+        as_notifications: true,
+        ..Default::default()
+    };
+    let first = ReceiveRequest { request: Some(node.new_request_id("q").await), ..receive.clone() };
+    assert_eq!(node.run(first.clone()).await.messages.len(), 1);
+    let excess = node.run(receive.clone()).await.messages;
+    assert_eq!(excess.iter().map(|it| it.times_received).collect::<Vec<_>>(), [1]);
+
+    // A retry of the first receive leaves the attempt of the second one alone.
+    assert_eq!(node.run(first).await.messages.len(), 1);
+    let receipts = excess.into_iter().map(|message| message.receipt).collect();
+    node.run(ReleaseRequest { queue: "q".to_owned(), receipts, ..Default::default() }).await;
+    let messages = node.run(receive).await.messages;
+    assert_eq!(messages.iter().map(|it| it.times_received).collect::<Vec<_>>(), [2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
