@@ -85,6 +85,7 @@ pub(in crate::service) async fn receive_notifications_in(
     let queue = call.queue.clone();
     let (queue_id, request) = leader.resolve_ids(&queue, call.request).await?;
     let is_repeatable = request != RequestId::NONE || !call.idempotency_key.is_empty();
+    let is_retry = request != RequestId::NONE && leader.shard.cached_reply(request).is_some();
     let mut reply = receive_in(leader, call).await?;
 
     // If the wrapping fails or is cancelled, the messages return to the queue, unless a retry can
@@ -98,7 +99,10 @@ pub(in crate::service) async fn receive_notifications_in(
 
     let mut budget = ReplyBudget::default();
     let fitting = reply.messages.iter().take_while(|it| budget.try_reserve(*it)).count().max(1);
-    if fitting < reply.messages.len() {
+    // The first attempt has returned the excess. A second return would take back another attempt.
+    if is_retry {
+        reply.messages.truncate(fitting);
+    } else if fitting < reply.messages.len() {
         let excess = reply.messages.drain(fitting..);
         let excess = excess.map(|it| (DeliveryNumber(it.delivery_number), MessageId(it.id)));
         return_excess(leader.shard, queue_id, excess.collect()).await;
