@@ -86,6 +86,22 @@ pub(crate) fn assert_refused<T>(result: Result<T, Status>, code: Code, text: &st
     assert!(status.code() == code && status.message().contains(text), "{status:?}");
 }
 
+#[test]
+fn an_export_fails_if_its_key_may_not_read_the_schedules() {
+    let node = SingleNode::with_keys(&[]).wait_until_ready();
+    operate_line(&node, "queue create work");
+    let mut file = tempfile::NamedTempFile::new().expect("a private file");
+    let created = operate_line(&node, "key create --grant *=read");
+    file.write_all(created.as_bytes()).expect("write the key");
+
+    let output = node.run(&["export"], Some(file.path()));
+
+    let text = output_text(&output);
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    assert!(text.contains("the schedules of queue work are left out"), "{text}");
+    assert!(text.contains("[queues.work]"), "{text}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_quota_limits_queues_bytes_and_sends_of_its_prefix_only() {
     let node = SingleNode::with_keys(&["--shards", "2"]).wait_until_ready();
