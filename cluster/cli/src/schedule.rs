@@ -164,24 +164,24 @@ async fn set_paused(
 async fn of_all_queues(client: &Client) -> Result<Vec<Record>, tercet_client::Error> {
     let reads = stream::iter(all_queues(client, "").await?).map(|listed| async move {
         let schedules = readable_schedules(client, &listed.queue).await;
-        schedules.map(|schedules| records(&listed.queue, schedules))
+        schedules.map(|schedules| records(&listed.queue, schedules.unwrap_or_default()))
     });
     reads.buffered(CONCURRENT_READS).try_concat().await
 }
 
-/// The schedules of a listed queue. There are none if the queue was deleted meanwhile, or if the key
-/// pair may not read them. The latter is reported.
+/// The schedules of a listed queue. There are none if the queue was deleted meanwhile. Warns and
+/// returns `None` if the key pair may not read them.
 pub(crate) async fn readable_schedules(
     client: &Client,
     queue: &str,
-) -> Result<Vec<ScheduleStatus>, tercet_client::Error> {
+) -> Result<Option<Vec<ScheduleStatus>>, tercet_client::Error> {
     match client.list_schedules(queue).await {
-        Err(tercet_client::Error::Refused { number: NAME_UNKNOWN, .. }) => Ok(Vec::new()),
+        Err(tercet_client::Error::Refused { number: NAME_UNKNOWN, .. }) => Ok(Some(Vec::new())),
         Err(tercet_client::Error::Refused { number: PERMISSION_DENIED, text }) => {
             note(&format!("warning: the schedules of queue {queue} are left out: {text}"));
-            Ok(Vec::new())
+            Ok(None)
         }
-        result => result,
+        result => result.map(Some),
     }
 }
 

@@ -163,12 +163,11 @@ pub async fn init_dev_server(file: &Path, address: String) -> Result<(), Error> 
     make_changes(&client, &find_changes(&client, wanted, file, false).await?).await
 }
 
-/// Runs `tercet export`. It omits the defaults, and subscriptions that are not confirmed.
-/// Returns `false` if it lacks a shard, or a schedule that a file cannot hold.
+/// Runs `tercet export`. It omits the defaults. Returns `false` if anything else is left out.
 pub(crate) async fn export(options: &CommonOptions) -> Result<bool, Error> {
     let client = options.cluster.queue_client().await?;
     let leaderless = leaderless_shards(options).await?;
-    let (mut definitions, left_out) =
+    let (mut definitions, is_all_read) =
         read_server(&client, None, &leaderless).await.map_err(Error::call("export"))?;
 
     for (name, topic) in &definitions.topics {
@@ -179,12 +178,7 @@ pub(crate) async fn export(options: &CommonOptions) -> Result<bool, Error> {
         }
     }
 
-    let mut binary_schedules = Vec::new();
-    for (queue, definition) in &mut definitions.queues {
-        for (name, _) in definition.schedules.extract_if(.., |_, schedule| schedule.is_binary) {
-            binary_schedules.push(format!("schedule {name} of queue {queue}"));
-        }
-    }
+    let left_out = remove_unwritable(&mut definitions);
 
     let queues = definitions
         .queues
@@ -199,13 +193,38 @@ pub(crate) async fn export(options: &CommonOptions) -> Result<bool, Error> {
     let text =
         if options.output == Output::Json { json!(file).to_string() } else { file.to_string() };
     out(text.trim_end());
-    for name in &left_out {
-        note(&format!("{name} is left out, because its shard has no leader"));
+
+    for reason in &left_out {
+        note(reason);
     }
-    for name in &binary_schedules {
-        note(&format!("{name} is left out, because its body or an attribute is not UTF-8"));
+    let is_complete = is_all_read && left_out.is_empty();
+    if !is_complete {
+        note("the export is incomplete; `apply --prune` with it would delete what is left out");
     }
-    Ok(left_out.is_empty() && binary_schedules.is_empty())
+    Ok(is_complete)
+}
+
+/// Removes what a file cannot hold, and returns a sentence about each such thing.
+fn remove_unwritable(definitions: &mut Definitions) -> Vec<String> {
+    let mut left_out = Vec::new();
+    for (queue, definition) in &mut definitions.queues {
+        for (name, _) in definition.schedules.extract_if(.., |_, schedule| schedule.is_binary) {
+            left_out.push(format!(
+                "schedule {name} of queue {queue} is left out, because its body or an attribute \
+                 is not UTF-8"
+            ));
+        }
+    }
+
+    // `apply` would confirm such a subscription.
+    for (topic, definition) in &mut definitions.topics {
+        for (name, _) in definition.subscriptions.extract_if(.., |_, it| it.is_unconfirmed) {
+            left_out.push(format!(
+                "subscription {name} of topic {topic} is left out, because it is not confirmed"
+            ));
+        }
+    }
+    left_out
 }
 
 /// The queue shards that have no leader with a majority.
@@ -236,10 +255,8 @@ fn queue_table(name: &str, queue: &QueueDefinition) -> Table {
 fn topic_table(topic: &TopicDefinition) -> Table {
     let mut subscriptions = Table::new();
     for (name, subscription) in &topic.subscriptions {
-        if !subscription.is_unconfirmed {
-            let defaults = SubscriptionDefinition::defaults_for(subscription.format);
-            subscriptions.insert(name.clone(), without_defaults(subscription, &defaults).into());
-        }
+        let defaults = SubscriptionDefinition::defaults_for(subscription.format);
+        subscriptions.insert(name.clone(), without_defaults(subscription, &defaults).into());
     }
 
     let mut table = without_defaults(topic, &TopicDefinition::default());
@@ -287,19 +304,21 @@ async fn find_changes(
     plan(current, wanted, prunes).map_err(|reason| invalid(path, reason))
 }
 
-/// Reads all definitions. With `wanted`, a queue that it lacks is only listed. Also returns what
-/// is left out, because it is in one of the `leaderless` shards.
+/// Reads all definitions. With `wanted`, a queue that it lacks is only listed.
+///
+/// Warns of what it cannot read: all in the `leaderless` shards, and schedules that the key pair
+/// may not read. Also returns whether it has read everything.
 async fn read_server(
     client: &Client,
     wanted: Option<&Definitions>,
     leaderless: &BTreeSet<u32>,
-) -> ClientResult<(Definitions, Vec<String>)> {
+) -> ClientResult<(Definitions, bool)> {
     let mut queues = all_queues(client, "").await?;
     let lacking = queues.extract_if(.., |listed| leaderless.contains(&listed.shard));
     let mut left_out: Vec<String> = lacking.map(|it| format!("queue {}", it.queue)).collect();
     let queues = stream::iter(queues).map(|listed| async move {
         if wanted.is_some_and(|wanted| !wanted.queues.contains_key(&listed.queue)) {
-            return Ok((listed.queue, QueueDefinition::default()));
+            return Ok((listed.queue, (QueueDefinition::default(), true)));
         }
         read_queue(client, &listed.queue).await.map(|queue| (listed.queue, queue))
     });
@@ -311,18 +330,29 @@ async fn read_server(
         read_topic(client, &listed.topic).await.map(|topic| (listed.topic, topic))
     });
 
+    for name in &left_out {
+        note(&format!("warning: {name} is left out, because its shard has no leader"));
+    }
+
+    let queues: Vec<_> = queues.buffered(CONCURRENT_READS).try_collect().await?;
+    let has_all_schedules = queues.iter().all(|(_, (_, is_readable))| *is_readable);
     let definitions = Definitions {
-        queues: queues.buffered(CONCURRENT_READS).try_collect().await?,
+        queues: queues.into_iter().map(|(name, (queue, _))| (name, queue)).collect(),
         topics: topics.buffered(CONCURRENT_READS).try_collect().await?,
     };
-    Ok((definitions, left_out))
+    Ok((definitions, left_out.is_empty() && has_all_schedules))
 }
 
-async fn read_queue(client: &Client, name: &str) -> ClientResult<QueueDefinition> {
+/// Also returns whether the key pair may read the queue's schedules.
+async fn read_queue(client: &Client, name: &str) -> ClientResult<(QueueDefinition, bool)> {
     let mut queue = QueueDefinition::of(client.get_queue(name).await?);
-    let schedules = readable_schedules(client, name).await?.into_iter();
-    queue.schedules = schedules.filter_map(|it| it.schedule).map(ScheduleDefinition::of).collect();
-    Ok(queue)
+    let Some(schedules) = readable_schedules(client, name).await? else {
+        return Ok((queue, false));
+    };
+
+    let schedules = schedules.into_iter().filter_map(|it| it.schedule);
+    queue.schedules = schedules.map(ScheduleDefinition::of).collect();
+    Ok((queue, true))
 }
 
 async fn read_topic(client: &Client, name: &str) -> ClientResult<TopicDefinition> {
