@@ -359,6 +359,12 @@ fn the_documented_file_is_applied_exported_and_seen_through_sqs() {
     assert_eq!(apply(&server, &[&file, "--prune", "--yes"]).0, Some(0));
     assert_eq!(output_text(&server.run(&["export"])), bare);
 
+    let refused = write("refused.toml", "queues.orders.retention = '1s'");
+    assert_eq!(apply(&server, &[&refused, "--dry-run"]).0, Some(3), "the server refuses it");
+    let text = "[queues.new]\n[queues.orders]\ndead-letter-queue = 'new'\ndead-letter-after = 3";
+    let (code, diff) = apply(&server, &[&write("new.toml", text)]);
+    assert_eq!(code, Some(0), "the same file creates the dead-letter queue: {diff}");
+
     let invalid = write("invalid.toml", "queues.q.retention = '1s'");
     let failed = tercet(&["dev", "--port", "0", "--init", &invalid]).output().expect("it runs");
     assert!(output_text(&failed).contains("cannot create queue q") && !failed.status.success());

@@ -399,11 +399,20 @@ async fn a_dry_run_is_refused_as_its_change_is() {
         duration_s: 60,
         ..Default::default()
     }];
-    let dropping = SetQueueAttributesRequest { overrides, ..empty };
+    let dropping = SetQueueAttributesRequest { overrides, ..empty.clone() };
+    let with_dead_letter_queue = |queue: &str| {
+        let count = DeadLetterCount::Received.into();
+        let dead_letter = Some(DeadLetterPolicy { queue: queue.to_owned(), count, max_times: 3 });
+        let attributes = Some(QueueAttributes { dead_letter, ..Default::default() });
+        SetQueueAttributesRequest { attributes, ..empty.clone() }
+    };
 
-    for (change, refusal) in
-        [(unexpected, Refusal::MetadataChanged), (dropping, Refusal::OverrideDropsMessages)]
-    {
+    for (change, refusal) in [
+        (unexpected, Refusal::MetadataChanged),
+        (dropping, Refusal::OverrideDropsMessages),
+        (with_dead_letter_queue("q"), Refusal::DeadLetterQueueIsItself),
+        (with_dead_letter_queue("missing"), Refusal::DeadLetterQueueMissing),
+    ] {
         for dry_run in [false, true] {
             let call = SetQueueAttributesRequest { dry_run, ..change.clone() };
             let reply = node.service.call(&caller, call).await;

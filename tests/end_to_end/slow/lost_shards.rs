@@ -224,7 +224,8 @@ async fn a_shard_without_a_survivor_can_be_abandoned() {
     nodes.iter().for_each(|node| drop(cluster.run_ok(&["dev", "kill", node])));
     let recover = ["recover", "--lost", &nodes.join(","), "--yes", "--abandon"];
     assert!(expect_exit(&cluster, 3, &recover[..4]).contains("--abandon starts it"));
-    let plan = expect_exit(&cluster, 0, &[&recover[..3], &["--dry-run"]].concat());
+    expect_exit(&cluster, 0, &[&recover[..3], &["--dry-run", "--abandon"]].concat());
+    let plan = expect_exit(&cluster, 3, &[&recover[..3], &["--dry-run"]].concat());
     assert!(plan.contains("--abandon") && plan.contains(&format!("queue {hit} is lost")), "{plan}");
     assert!(!plan.contains(&spared), "{plan}");
     assert!(expect_exit(&cluster, 0, &recover).contains("all its data is lost"));
