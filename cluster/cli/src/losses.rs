@@ -23,15 +23,16 @@ pub(crate) fn warn(losses: &[String]) {
     }
 }
 
-/// What a change of a queue's attributes and overrides deletes.
+/// What a change of a queue's attributes and overrides deletes. Fails if the server would refuse
+/// the change.
 pub(crate) async fn of_queue_change(
     client: &Client,
     queue: &str,
     attributes: QueueAttributes,
     overrides: Vec<Override>,
-) -> Result<Vec<String>, Error> {
-    let preview = client.preview_queue_change(queue, attributes, overrides).await;
-    Ok(match preview.map_err(Error::queue(queue))?.would_delete.as_str() {
+) -> Result<Vec<String>, tercet_client::Error> {
+    let preview = client.preview_queue_change(queue, attributes, overrides).await?;
+    Ok(match preview.would_delete.as_str() {
         "" => Vec::new(),
         messages => vec![format!("with this change, queue {queue} deletes {messages}")],
     })

@@ -38,7 +38,8 @@ const RESTART_MARKER: &str = "restart-needed";
 pub(crate) struct InstallOptions {
     /// The bundle of this host, or - for standard input.
     bundle: PathBuf,
-    /// Only show and check what would change.
+    /// Only show and check what would change. Only the installation itself finds out whether a node
+    /// can stop, and whether it starts again.
     #[arg(long)]
     dry_run: bool,
     /// Install the bundle although its folder lacks a change that this host has. That change is undone.

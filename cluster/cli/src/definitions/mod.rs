@@ -19,6 +19,7 @@ use serde::Serialize;
 use serde_json::json;
 use tercet_client::{Client, FilterKind, SubscriptionChange};
 use tercet_proto::admin::v1::Role;
+use tercet_proto::outcome::PERMISSION_DENIED;
 use toml::Table;
 
 pub(crate) use self::file::{DELIVERY_POLICY_KEY, Format, Scope, Signature};
@@ -47,7 +48,8 @@ pub(crate) struct ApplyOptions {
     /// The file, or - for standard input.
     #[arg(long, short)]
     file: PathBuf,
-    /// Only show the changes. Exits with 1 if there are any.
+    /// Only show the changes. Exits with 1 if there are any. The server checks changes of existing
+    /// queues now, and all others only when they are made.
     #[arg(long)]
     dry_run: bool,
     /// Also delete all queues, schedules, topics and subscriptions that the file does not name.
@@ -84,26 +86,20 @@ pub(crate) async fn apply(options: &CommonOptions, apply: ApplyOptions) -> Resul
         count => format!("{count} changes"),
     };
 
-    let losses = find_losses(&client, &changes).await;
+    let losses = find_losses(&client, &changes, apply.dry_run).await?;
     if apply.dry_run {
-        match losses {
-            Ok(losses) => losses::warn(&losses),
-            // A plan is often made with a key pair that may only read.
-            Err(error) => note(&format!(
-                "warning: it is not known whether messages would be deleted: {error}"
-            )),
-        }
+        losses::warn(&losses);
         note(&format!("{count} to make"));
         return Ok(changes.is_empty());
     }
 
     if deletions > 0 {
-        losses::warn(&losses?);
+        losses::warn(&losses);
         apply.confirmation.confirm(&format!(
             "Delete {deletions} of the listed resources? The messages of a queue are deleted with it."
         ))?;
     } else {
-        losses::confirm(apply.confirmation, &losses?)?;
+        losses::confirm(apply.confirmation, &losses)?;
     }
 
     make_changes(&client, &changes).await?;
@@ -111,9 +107,14 @@ pub(crate) async fn apply(options: &CommonOptions, apply: ApplyOptions) -> Resul
     Ok(true)
 }
 
-/// The messages that the changes would delete.
-async fn find_losses(client: &Client, changes: &[Change]) -> Result<Vec<String>, Error> {
-    let mut created = BTreeSet::new();
+/// The messages that the changes would delete. Fails if the server would refuse the change of a
+/// queue that exists.
+async fn find_losses(
+    client: &Client,
+    changes: &[Change],
+    is_dry_run: bool,
+) -> Result<Vec<String>, Error> {
+    let mut created: BTreeSet<&String> = BTreeSet::new();
     let mut all = Vec::new();
     for change in changes {
         match change {
@@ -126,8 +127,23 @@ async fn find_losses(client: &Client, changes: &[Change]) -> Result<Vec<String>,
                 all.extend(losses::of_queue_deletion(client, name).await?);
             }
             Change::Queue(name, Transition { before: Some(before), after: Some(after) }) => {
-                let update = after.update_of(before);
-                all.extend(losses::of_queue_change(client, name, update, Vec::new()).await?);
+                let mut update = after.update_of(before);
+                // The server refuses a dead-letter queue that does not exist yet.
+                if after.dead_letter_queue.as_ref().is_some_and(|it| created.contains(it)) {
+                    update.dead_letter = None;
+                }
+
+                match losses::of_queue_change(client, name, update, Vec::new()).await {
+                    // A plan is often made with a key pair that may only read.
+                    Err(tercet_client::Error::Refused { number: PERMISSION_DENIED, text })
+                        if is_dry_run =>
+                    {
+                        note(&format!(
+                            "warning: the change of queue {name} is not checked: {text}"
+                        ));
+                    }
+                    found => all.extend(found.map_err(Error::queue(name))?),
+                }
             }
             Change::Topic(name, Transition { before: Some(_), after: Some(after) }) => {
                 let retention_s = after.attributes().retention_s();

@@ -75,13 +75,14 @@ pub(crate) async fn recover(
         (true, true) => "these nodes were given up and removed before".to_owned(),
     };
 
-    if recover.dry_run {
+    let checked = check_survivors(kind, &losses, recover.abandon);
+    if recover.dry_run && checked.is_ok() {
         options.output.result(&plan, &record.with("recovered", false));
         return Ok(true);
     }
 
     note(&plan);
-    check_survivors(kind, &losses, recover.abandon)?;
+    checked?;
     if !lost.is_empty() {
         let names = lost.iter().map(|node| host_name(node)).collect::<Vec<_>>().join(", ");
         recover.confirmation.confirm(&format!("Give up nodes {names} for ever?"))?;

@@ -286,7 +286,8 @@ async fn update(
     change: QueueAttributes,
     confirmation: Confirmation,
 ) -> Result<(), Error> {
-    let losses = losses::of_queue_change(client, queue, change.clone(), Vec::new()).await?;
+    let losses = losses::of_queue_change(client, queue, change.clone(), Vec::new()).await;
+    let losses = losses.map_err(Error::queue(queue))?;
     losses::confirm(confirmation, &losses)?;
 
     let is_overridable = !change.tenants.is_empty()

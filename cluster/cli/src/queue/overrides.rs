@@ -98,7 +98,8 @@ pub(super) async fn change(
     } else {
         let losses =
             losses::of_queue_change(client, &queue, QueueAttributes::default(), changes.clone())
-                .await?;
+                .await
+                .map_err(Error::queue(&queue))?;
         losses::confirm(options.confirmation, &losses)?;
         client.change_overrides(&queue, changes).await.map_err(Error::queue(&queue))?;
         read_overrides(client, &queue).await.map_err(Error::after("the overrides were changed"))?

@@ -1,7 +1,7 @@
 //! The commands that manage a queue. Their checks span the shard: a name may belong to a migration, and the
 //! limit on metadata is shared with the topics.
 
-use tercet_machine::{Context, Rows, TimestampMs};
+use tercet_machine::{Context, Rows, ShardId, TimestampMs};
 
 use crate::commands::directory_records::{NameKind, ToDirectory};
 use crate::machine::state::QueueMachine;
@@ -51,14 +51,14 @@ impl QueueMachine {
         Ok(Reply::Created { queue: id })
     }
 
-    /// For the refusals, see [`crate::Command::SetQueueAttributes`].
-    pub(super) fn set_attributes(
-        &mut self,
-        context: &Context,
+    /// Makes all checks of [`crate::Command::SetQueueAttributes`] in this shard, which is `shard`.
+    /// Returns the queue, and the attributes that it would get.
+    pub fn check_attribute_changes(
+        &self,
+        shard: ShardId,
         name: &str,
         changes: AttributeChanges,
-        rows: &mut Rows,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<(QueueId, Attributes), Refusal> {
         let id = self.migrations.find_queue(&self.queues, name)?;
         let queue = self.queues.get(id).ok_or(Refusal::QueueMissing)?;
         let old = queue.attributes();
@@ -70,7 +70,7 @@ impl QueueMachine {
             return Err(Refusal::OverrideDropsMessages);
         }
 
-        let mut attributes = old.changed(changes).relative_to(context.shard);
+        let mut attributes = old.changed(changes).relative_to(shard);
         // A policy with another target is another flow.
         if attributes.dead_letter_queue() == old.dead_letter_queue() {
             attributes.dead_letter_creator.clone_from(&old.dead_letter_creator);
@@ -95,6 +95,19 @@ impl QueueMachine {
             return Err(Refusal::QueueMigrating);
         }
         queue.check_attribute_change(&attributes)?;
+        Ok((id, attributes))
+    }
+
+    /// For the refusals, see [`crate::Command::SetQueueAttributes`].
+    pub(super) fn set_attributes(
+        &mut self,
+        context: &Context,
+        name: &str,
+        changes: AttributeChanges,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        let sets_dead_letter_policy = changes.dead_letter.is_some();
+        let (id, attributes) = self.check_attribute_changes(context.shard, name, changes)?;
 
         self.queues.change(id, |queue| {
             queue.set_attributes(context.now, attributes, rows);

@@ -49,8 +49,7 @@ impl Metadata {
     }
 
     /// Whether the keys have the expected values. A missing key has the empty value.
-    #[must_use]
-    pub fn matches(&self, expected: &BTreeMap<String, String>) -> bool {
+    pub(crate) fn matches(&self, expected: &BTreeMap<String, String>) -> bool {
         expected
             .iter()
             .all(|(key, value)| self.entries.get(key).map_or("", String::as_str) == value)

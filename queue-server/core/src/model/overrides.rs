@@ -68,8 +68,7 @@ impl Override {
     }
 
     /// Whether it would shorten the declared retention, or drop messages later by ending.
-    #[must_use]
-    pub fn could_drop_messages(&self, declared_s: u32) -> bool {
+    pub(crate) fn could_drop_messages(&self, declared_s: u32) -> bool {
         self.retention_s().is_some_and(|seconds| seconds < declared_s || self.until.is_some())
     }
 

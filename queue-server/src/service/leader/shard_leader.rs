@@ -105,6 +105,13 @@ impl ShardLeader<'_> {
         proposed
     }
 
+    /// Makes the checks that precede the proposal of a command without messages, for a dry run.
+    pub(in crate::service) fn check(self, command: &Command) -> ServiceResult<()> {
+        let node = self.service.node();
+        ensure_upgraded(QueueMachine::required_level(command) <= node.replica().feature_level())?;
+        node.quotas.check(self.shard, command)
+    }
+
     async fn wait_for_reply(
         self,
         reply: PendingReply,

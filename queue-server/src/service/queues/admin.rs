@@ -381,30 +381,24 @@ pub(in crate::service) async fn set_queue_in(
     Ok(SetQueueAttributesReply { attributes, would_delete: String::new() })
 }
 
-/// The reply to a dry run. Refuses attributes that are out of range, and with
-/// `OverrideDropsMessages` and `MetadataChanged`, in the same order as the change itself.
+/// The reply to a dry run. It makes the checks of the change itself, in the same order.
 async fn preview_change(
     leader: ShardLeader<'_>,
     name: &str,
     changes: AttributeChanges,
 ) -> ServiceResult<SetQueueAttributesReply> {
-    let status = leader.shard.read(|view| view.machine.status(view.machine.queue_id(name)?));
-    let Some(status) = status.await? else {
+    leader
+        .check(&Command::SetQueueAttributes { name: name.to_owned(), changes: changes.clone() })?;
+
+    let shard = leader.shard;
+    let lookup = shard.read(|view| {
+        let status = view.machine.status(view.machine.queue_id(name)?)?;
+        Some((status, view.machine.check_attribute_changes(shard.id(), name, changes.clone())))
+    });
+    let Some((status, checked)) = lookup.await? else {
         return Err(leader.missing_queue_error(name, RequestId::NONE).await);
     };
-
-    let declared_s = changes.retention_s.unwrap_or(status.attributes.retention_s);
-    if changes.overrides.iter().any(|it| it.could_drop_messages(declared_s)) {
-        return Err(Refusal::OverrideDropsMessages.into());
-    }
-
-    let is_metadata_as_expected = status.attributes.metadata.matches(&changes.expected_metadata);
-    let new = status.attributes.changed(changes);
-    new.check()?;
-    new.check_policies()?;
-    if !is_metadata_as_expected {
-        return Err(Refusal::MetadataChanged.into());
-    }
+    let (_, new) = checked?;
 
     // During a migration some messages are still in another shard, so the loss cannot be counted.
     if status.counts.arriving > 0 && new.deletes_sooner_than(&status.attributes) {

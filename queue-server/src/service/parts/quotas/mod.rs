@@ -239,6 +239,22 @@ impl Quotas {
         self.turns.prune();
     }
 
+    /// Checks the sizes and the team's share as [`Self::propose`] does, for a dry run.
+    pub(in crate::service) fn check(
+        &self,
+        shard: &RaftGroup<QueueMachine>,
+        command: &Command,
+    ) -> ServiceResult<()> {
+        command.check_sizes()?;
+
+        let name = shard.with_machine(|it| it.payer_of(command).unwrap_or_default().to_owned())?;
+        let teams = self.teams();
+        let Some(team) = teams.of(&name) else { return Ok(()) };
+
+        let checked = shard.with_machine(|machine| machine.check_share(team, command))?;
+        checked.map_err(|refusal| share_error(team, refusal))
+    }
+
     /// Checks a command, and queues it for the log of a shard that this node leads.
     ///
     /// Refuses: a command that is too large, or exceeds its team's share or a quota of stored bytes. Errors:
