@@ -17,8 +17,16 @@ fn tier(hosts: &str, load_balancers: &str) -> Tier {
     nodes.tier("sqs.example".to_owned(), names(load_balancers)).expect("the hosts are valid")
 }
 
-/// The bundles of a cluster with both servers. Each secret is its name in capitals.
 fn bundles(settings: &str) -> Result<BTreeMap<String, Bundle>, Error> {
+    bundles_with_expiry(settings, 4000)
+}
+
+/// The bundles of a cluster with both servers. Each secret is its name in capitals. The certificate
+/// of the payment server's site expires in `expiry_year`.
+fn bundles_with_expiry(
+    settings: &str,
+    expiry_year: i32,
+) -> Result<BTreeMap<String, Bundle>, Error> {
     let secrets = tempfile::tempdir().expect("a temporary directory");
     let secrets = secrets.path();
     let files =
@@ -28,9 +36,11 @@ fn bundles(settings: &str) -> Result<BTreeMap<String, Bundle>, Error> {
     }
     std::fs::write(secrets.join("environment.toml"), "AWS_SECRET_ACCESS_KEY = 'a\"b'")
         .expect("it is written");
-    let site =
-        rcgen::generate_simple_self_signed(["sqs.example".to_owned()]).expect("a certificate");
-    let site = format!("SITE.PEM\n{}{}", site.cert.pem(), site.signing_key.serialize_pem());
+    let key = rcgen::KeyPair::generate().expect("a key");
+    let mut params = rcgen::CertificateParams::new(names("sqs.example")).expect("a valid name");
+    params.not_after = rcgen::date_time_ymd(expiry_year, 1, 1);
+    let site = params.self_signed(&key).expect("a certificate");
+    let site = format!("SITE.PEM\n{}{}", site.pem(), key.serialize_pem());
     std::fs::write(secrets.join("site.pem"), site).expect("it is written");
 
     Authority::init(&secrets.join("ca"), 30).expect("an authority");
@@ -58,6 +68,15 @@ fn a_host_gets_only_the_secrets_that_it_needs() {
         assert_eq!(text.contains("OPERATOR.KEY"), text.contains("CLUSTER.KEY"), "{host}");
         assert!(Bundle::parse(&text).is_ok_and(|bundle| bundle.host == host));
     }
+}
+
+/// Both certificates may have expired, and a command replaces only one.
+#[test]
+fn an_expired_certificate_of_one_server_does_not_stop_the_renewal_of_the_other() {
+    let bundles = bundles_with_expiry("", 2020).expect("the bundles");
+
+    let files = bundles["pay"].load_balancer.as_ref().expect("a load balancer");
+    assert!(files[super::format::HAPROXY_FILE].contains("1577836800"), "it reports the expiry");
 }
 
 #[test]
