@@ -70,9 +70,9 @@ pub enum WebCertificateError {
     /// The certificate is not valid for this name.
     #[error("its certificate is not for the name {0}")]
     WrongName(String),
-    /// The certificate has expired.
+    /// The certificate has expired at this time, in seconds since the Unix epoch.
     #[error("its certificate has expired")]
-    Expired,
+    Expired(u64),
 }
 
 /// The file with the authorities that the system trusts, if it has one.
@@ -202,7 +202,7 @@ fn check_leaf(
 
     match not_after_s(leaf) {
         Some(expiry_s) if expiry_s > UnixTime::now().as_secs() => Ok(expiry_s),
-        _ => Err(WebCertificateError::Expired),
+        expiry_s => Err(WebCertificateError::Expired(expiry_s.unwrap_or(0))),
     }
 }
 

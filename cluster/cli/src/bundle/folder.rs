@@ -16,12 +16,13 @@ use tercet_net::{AUTHORITY_FILE, CertName};
 
 use super::format::{APP, Bundle, QUEUE, Server};
 use super::hosts::Hosts;
-use super::render::{self, CheckScope, Renderer, Settings, read_toml};
+use super::render::{self, Renderer, Settings, read_toml};
 use super::revisions::{self, Revisions};
 use crate::cert::AUTHORITY_DAYS;
 use crate::cert::authority::{
     Authority, CERTIFICATE_DAYS, CertificateRequest, create_directory, replace_file,
 };
+use crate::cluster_dir::NodeKind;
 use crate::context::Contexts;
 use crate::error::Error;
 use crate::files::is_present;
@@ -146,13 +147,17 @@ impl Folder {
         Ok((authority, settings))
     }
 
-    /// Fails if `write` would refuse the hosts, the settings or the secrets. With
-    /// `CheckScope::Nodes`, it ignores the present web certificates.
-    pub(super) fn check(&self, hosts: &Hosts, scope: CheckScope) -> Result<(), Error> {
+    /// Fails if `write` would refuse the hosts, the settings or the secrets. It ignores the web
+    /// certificate of the server `replaced`, and returns advice for each other one that has expired.
+    pub(super) fn check(
+        &self,
+        hosts: &Hosts,
+        replaced: Option<NodeKind>,
+    ) -> Result<Vec<String>, Error> {
         let (authority, settings) = self.read_inputs(hosts)?;
         let secrets = self.secret("");
         Renderer { hosts, settings: &settings, authority: &authority, secrets: &secrets }
-            .check(scope)
+            .check(replaced)
     }
 
     /// Stores `hosts`, and writes all that follows from them. Nothing is changed if a setting is invalid,

@@ -28,7 +28,6 @@ use self::folder::{Folder, Written};
 use self::format::{APP, QUEUE, Server};
 use self::hosts::{Hosts, Node, Tier, parse_host};
 pub(crate) use self::install::{InstallOptions, flags_for_own_node, install};
-use self::render::CheckScope;
 use crate::cluster_dir::NodeKind;
 use crate::connection::{self, CredentialFiles};
 use crate::error::Error;
@@ -221,8 +220,13 @@ pub(crate) fn update(options: &CommonOptions, update: &BundleOptions) -> Result<
     }
 
     // A refused command must leave the secrets as they are.
-    let scope = if certificate.is_some() { CheckScope::Nodes } else { CheckScope::All };
-    folder.check(&hosts, scope)?;
+    let replaced = certificate.is_some().then_some(server.kind);
+    let expired = folder.check(&hosts, replaced)?;
+    if certificate.is_none() && !expired.is_empty() {
+        return Err(Error::Other(expired.join("\n")));
+    }
+    change.warnings.extend(expired);
+
     if let Some(step) = update.new_authority {
         new_authority::take_step(&folder, step)?;
     }
@@ -248,6 +252,7 @@ pub(crate) async fn add_payments(
 
     let tier = payments.nodes.tier(payments.site, payments.load_balancer)?;
     let certificate = read_certificate(&payments.certificate, &tier)?;
+    let warnings = folder.check(&hosts, None)?;
     hosts.app = Some(tier);
     hosts.check()?;
 
@@ -255,7 +260,7 @@ pub(crate) async fn add_payments(
     folder.create_app_secrets()?;
     folder.set_certificate(&APP, &certificate)?;
     let written = folder.write(&hosts)?;
-    report(options, &folder, &hosts, &written, &Change::default());
+    report(options, &folder, &hosts, &written, &Change { warnings, ..Change::default() });
     Ok(true)
 }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tercet_net::{AUTHORITY_FILE, CERTIFICATE_FILE, CertName, KEY_FILE};
+use tercet_tls::{WebCertificateError, check_web_certificate};
 use toml::{Table, Value};
 
 use super::format::{
@@ -53,16 +54,6 @@ pub(super) struct Settings {
     environment: BTreeMap<String, String>,
 }
 
-/// Which bundles are checked before a change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CheckScope {
-    /// Those of the nodes and of the load balancers.
-    All,
-    /// Only those of the nodes, because a web certificate is about to be replaced. The certificates
-    /// of both servers may have expired, and a command replaces only one.
-    Nodes,
-}
-
 /// The inputs from which the bundles and the configuration of Prometheus are generated.
 pub(super) struct Renderer<'a> {
     pub(super) hosts: &'a Hosts,
@@ -93,19 +84,29 @@ impl Renderer<'_> {
         Ok(bundles)
     }
 
-    /// Fails if `bundles` would fail for a bundle in `scope`.
-    pub(super) fn check(&self, scope: CheckScope) -> Result<(), Error> {
+    /// Fails if `bundles` would fail once the server `replaced` has a new web certificate. Returns
+    /// advice for each other web certificate that has expired.
+    pub(super) fn check(&self, replaced: Option<NodeKind>) -> Result<Vec<String>, Error> {
+        let mut expired = Vec::new();
         for (server, tier) in self.hosts.tiers() {
             for node in &tier.nodes {
                 self.node(server, tier, node)?;
             }
-            if scope == CheckScope::All {
-                for host in &tier.load_balancers {
-                    self.load_balancer(server, tier, host)?;
+            if replaced == Some(server.kind) || tier.load_balancers.is_empty() {
+                continue;
+            }
+
+            for host in &tier.load_balancers {
+                self.load_balancer(server, tier, host)?;
+            }
+            if is_present(&self.secrets.join(server.web_certificate_file))? {
+                let certificate = self.secret(server.web_certificate_file)?;
+                if let Err(reason) = check_web_certificate(&certificate, &tier.endpoint) {
+                    expired.push(certificate_advice(server, &reason));
                 }
             }
         }
-        Ok(())
+        Ok(expired)
     }
 
     fn secret(&self, name: &str) -> Result<String, Error> {
@@ -229,18 +230,11 @@ impl Renderer<'_> {
             own.clone()
         };
 
-        let expiry_s =
-            tercet_tls::check_web_certificate(&certificate, &tier.endpoint).map_err(|reason| {
-                let flags = if server.kind == NodeKind::App {
-                    "--app --certificate"
-                } else {
-                    "--certificate"
-                };
-                Error::Other(format!(
-                    "secrets/{}: {reason}; give a new one with {flags}",
-                    server.web_certificate_file
-                ))
-            })?;
+        // The certificates of both servers may have expired, and a command replaces only one.
+        let expiry_s = match check_web_certificate(&certificate, &tier.endpoint) {
+            Ok(expiry_s) | Err(WebCertificateError::Expired(expiry_s)) => expiry_s,
+            Err(reason) => return Err(Error::Other(certificate_advice(server, &reason))),
+        };
 
         let servers = tier.nodes.iter().map(|Node { number, host, .. }| {
             // This name is in each node's certificate, also if the host is known only by its address.
@@ -349,6 +343,11 @@ fn fixed_settings(server: &Server, tier: &Tier, node: &Node) -> Table {
         fixed.insert("zone".to_owned(), zone.clone().into());
     }
     fixed
+}
+
+fn certificate_advice(server: &Server, reason: &WebCertificateError) -> String {
+    let flags = if server.kind == NodeKind::App { "--app --certificate" } else { "--certificate" };
+    format!("secrets/{}: {reason}; give a new one with {flags}", server.web_certificate_file)
 }
 
 /// Whether a variable looks like a secret. A value with `@` may be the URL of a proxy, with its password.
