@@ -18,10 +18,13 @@ use tonic::transport::Channel;
 
 use crate::codes::INSUFFICIENT_FUNDS;
 use crate::grpc_helpers::{OTHER_SET, assert_audit_passes, degrade};
-use crate::node::{WAIT_TIMEOUT, id, start};
+use crate::node::{Node, WAIT_TIMEOUT, id, start};
 use crate::phone::{acting_for, create_chat, lucky_packet, register};
 
 const SENDER: u128 = 1;
+/// The two users of a batch. They are in another set than the sender.
+const PAYER: u128 = OTHER_SET + 2;
+const PAYEE: u128 = OTHER_SET + 3;
 /// Each packet has one share of this amount.
 const SHARE_FEN: i64 = 250;
 /// The opening balance of every user.
@@ -169,25 +172,32 @@ async fn pending_credits_are_booked_before_a_payment_is_refused() {
     assert_audit_passes(channel).await;
 }
 
-#[tokio::test]
-async fn a_batch_is_not_refused_while_its_pending_credits_cannot_be_booked() {
+/// Starts a node on which the payer has a pending share. Also returns what the payer can spend.
+async fn start_with_pending_share() -> (Node, LedgerClient<Channel>, i64) {
     let (node, channel) = start(&["--open-registration"]).await;
     let phone = node.phone();
-    let mut ledger = LedgerClient::new(channel.clone());
-    let payer = OTHER_SET + 2;
-    let payee = OTHER_SET + 3;
-    fixture(&phone, &[payer, payee]).await;
-    degrade(channel, "credits=queued").await.expect("the setting is changed");
-    let spendable = open_pending_shares(&phone, &[payer]).await;
+    fixture(&phone, &[PAYER, PAYEE]).await;
+    degrade(channel.clone(), "credits=queued").await.expect("the setting is changed");
 
+    let spendable = open_pending_shares(&phone, &[PAYER]).await;
+    (node, LedgerClient::new(channel), spendable[0])
+}
+
+fn transfer_to_payee(transfer_id: u128, amount_fen: i64) -> BatchTransfer {
     let transfer = TransferRequest {
-        id: id(0x700),
-        debit: id(payer),
-        credit: id(payee),
-        amount_fen: spendable[0],
+        id: id(transfer_id),
+        debit: id(PAYER),
+        credit: id(PAYEE),
+        amount_fen,
         ..TransferRequest::default()
     };
-    let transfers = vec![BatchTransfer { transfer: Some(transfer), linked: false }];
+    BatchTransfer { transfer: Some(transfer), linked: false }
+}
+
+#[tokio::test]
+async fn a_batch_is_not_refused_while_its_pending_credits_cannot_be_booked() {
+    let (node, mut ledger, spendable_fen) = start_with_pending_share().await;
+    let transfers = vec![transfer_to_payee(0x700, spendable_fen)];
     let batch = BatchRequest { transfers, ..BatchRequest::default() };
 
     // This ledger has the packet's escrow.
@@ -208,26 +218,8 @@ async fn a_batch_is_not_refused_while_its_pending_credits_cannot_be_booked() {
 
 #[tokio::test]
 async fn a_batch_does_not_wait_for_pending_credits_that_cannot_cover_its_transfer() {
-    let (node, channel) = start(&["--open-registration"]).await;
-    let phone = node.phone();
-    let mut ledger = LedgerClient::new(channel.clone());
-    let payer = OTHER_SET + 2;
-    let payee = OTHER_SET + 3;
-    fixture(&phone, &[payer, payee]).await;
-    degrade(channel, "credits=queued").await.expect("the setting is changed");
-    let spendable = open_pending_shares(&phone, &[payer]).await;
-
-    let transfer = |transfer_id: u128, amount_fen: i64| BatchTransfer {
-        transfer: Some(TransferRequest {
-            id: id(transfer_id),
-            debit: id(payer),
-            credit: id(payee),
-            amount_fen,
-            ..TransferRequest::default()
-        }),
-        linked: false,
-    };
-    let transfers = vec![transfer(0x700, spendable[0] + 1), transfer(0x800, 1)];
+    let (node, mut ledger, spendable_fen) = start_with_pending_share().await;
+    let transfers = vec![transfer_to_payee(0x700, spendable_fen + 1), transfer_to_payee(0x800, 1)];
 
     // This ledger has the packet's escrow.
     node.make_read_only(&[1]);
