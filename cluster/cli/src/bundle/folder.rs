@@ -148,7 +148,7 @@ impl Folder {
     }
 
     /// Fails if `write` would refuse the hosts, the settings or the secrets. It ignores the web
-    /// certificate of the server `replaced`, and returns advice for each other one that has expired.
+    /// certificate of the server `replaced`, and returns advice for any other that has expired.
     pub(super) fn check(
         &self,
         hosts: &Hosts,
