@@ -146,15 +146,15 @@ async fn the_retry_of_a_receive_does_not_return_its_excess_messages_again() {
     let messages = vec![NewMessage { body: vec![7; 1 << 20].into(), ..Default::default() }; 4];
     node.run(SendRequest { queue: "q".to_owned(), messages, ..Default::default() }).await;
 
-    // Another consumer gets the excess message between the first attempt and the retry.
+    // Another consumer gets and releases the excess message before the retry.
     let first = ReceiveRequest { request: Some(node.new_request_id("q").await), ..receive.clone() };
     assert_eq!(node.run(first.clone()).await.messages.len(), 3);
     let excess = node.run(receive.clone()).await.messages;
+    let receipts = excess.into_iter().map(|message| message.receipt).collect();
+    node.run(ReleaseRequest { queue: "q".to_owned(), receipts, ..Default::default() }).await;
     assert_eq!(node.run(first).await.messages.len(), 3);
 
     // That consumer's attempt still counts.
-    let receipts = excess.into_iter().map(|message| message.receipt).collect();
-    node.run(ReleaseRequest { queue: "q".to_owned(), receipts, ..Default::default() }).await;
     let messages = node.run(receive).await.messages;
     assert_eq!(messages.iter().map(|it| it.times_received).collect::<Vec<_>>(), [2]);
 }
@@ -218,11 +218,11 @@ async fn a_notification_fits_into_a_reply_or_its_publish_is_refused() {
     assert_eq!(node.run(first.clone()).await.messages.len(), 1);
     let excess = node.run(receive.clone()).await.messages;
     assert_eq!(excess.iter().map(|it| it.times_received).collect::<Vec<_>>(), [1]);
+    let receipts = excess.into_iter().map(|message| message.receipt).collect();
+    node.run(ReleaseRequest { queue: "q".to_owned(), receipts, ..Default::default() }).await;
 
     // A retry of the first receive leaves the attempt of the second one alone.
     assert_eq!(node.run(first).await.messages.len(), 1);
-    let receipts = excess.into_iter().map(|message| message.receipt).collect();
-    node.run(ReleaseRequest { queue: "q".to_owned(), receipts, ..Default::default() }).await;
     let messages = node.run(receive).await.messages;
     assert_eq!(messages.iter().map(|it| it.times_received).collect::<Vec<_>>(), [2]);
 }
