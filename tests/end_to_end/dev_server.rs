@@ -365,6 +365,17 @@ fn the_documented_file_is_applied_exported_and_seen_through_sqs() {
     let (code, diff) = apply(&server, &[&write("new.toml", text)]);
     assert_eq!(code, Some(0), "the same file creates the dead-letter queue: {diff}");
 
+    // The old policy would not fit the new retention.
+    for (target, retention, age_s) in [("new", "4d", 172_800), ("newer", "1d", 3_600)] {
+        let text = format!(
+            "[queues.{target}]\n[queues.orders]\nretention = '{retention}'\n\
+             dead-letter-queue = '{target}'\ndead-letter-count = 'seconds'\n\
+             dead-letter-after = {age_s}"
+        );
+        let (code, diff) = apply(&server, &[&write("age.toml", &text)]);
+        assert_eq!(code, Some(0), "{diff}");
+    }
+
     let invalid = write("invalid.toml", "queues.q.retention = '1s'");
     let failed = tercet(&["dev", "--port", "0", "--init", &invalid]).output().expect("it runs");
     assert!(output_text(&failed).contains("cannot create queue q") && !failed.status.success());

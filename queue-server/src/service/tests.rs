@@ -160,6 +160,35 @@ async fn the_retry_of_a_receive_does_not_return_its_excess_messages_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_receive_that_lacks_a_data_key_keeps_its_leases_only_for_a_retry() {
+    let node = TestNode::start().await;
+    node.create("q", QueueAttributes::default()).await;
+    let locate = LocateRequest { queue: "q".to_owned(), ..Default::default() };
+    let shard = tercet_machine::ShardId(node.run(locate).await.shard);
+    let shard = node.service.node().shard(shard).expect("it is open");
+    let queue = shard.with_machine(|machine| machine.queue_id("q")).expect("it is readable");
+    let queue = queue.expect("it exists");
+
+    // The service does not seal this body, so its first bytes name a key that the node lacks.
+    let message = tercet_queue_core::NewMessage { body: vec![7; 64].into(), ..Default::default() };
+    let send = tercet_queue_core::Command::Send { queue, messages: vec![message] };
+    shard.propose(tercet_machine::RequestId::NONE, &send).await.expect("it is applied");
+
+    for (request, visible) in [(None, 1), (Some(node.new_request_id("q").await), 0)] {
+        let receive = ReceiveRequest {
+            request,
+            queue: "q".to_owned(),
+            max_messages: 1,
+            lease_ms: Some(600_000),
+            wait_ms: Some(0),
+            ..Default::default()
+        };
+        assert!(node.service.call(&Caller::keyless("test", Origin::LOCAL), receive).await.is_err());
+        assert_eq!(shard.with_machine(|machine| machine.ready(queue)), Ok(Some(visible)));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_notification_fits_into_a_reply_or_its_publish_is_refused() {
     let node = TestNode::start().await;
     let caller = Caller::keyless("test", Origin::LOCAL);

@@ -46,4 +46,15 @@ mod tests {
         let lags = [3, 18, 4_999, 5_000].map(|index| times.lag_at(index).as_secs());
         assert_eq!(lags, [4, 1, 1, 0]);
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn entries_that_a_recovery_has_given_up_are_not_missing() {
+        let mut times = CommitTimes::default();
+        for committed in [18, 5_000, 20] {
+            times.record(committed);
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        let lags = [3, 18, 20].map(|index| times.lag_at(index).as_secs());
+        assert_eq!(lags, [3, 1, 0]);
+    }
 }
