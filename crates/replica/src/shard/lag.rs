@@ -15,7 +15,10 @@ pub(super) struct CommitTimes(VecDeque<(u64, Instant)>);
 
 impl CommitTimes {
     pub(super) fn record(&mut self, committed: u64) {
-        if self.0.back().is_some_and(|(index, _)| *index >= committed) {
+        // The index falls when a recovery gives up entries that only the lost majority had.
+        self.0.retain(|(index, _)| *index <= committed);
+
+        if self.0.back().is_some_and(|(index, _)| *index == committed) {
             return;
         }
 
