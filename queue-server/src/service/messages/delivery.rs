@@ -57,11 +57,13 @@ pub(in crate::service) fn messages_per_reply(body_bytes: u64) -> u32 {
 /// Reads the leased messages of a receive. Those that do not fit into a reply, or whose data key this node
 /// lacks, are returned to the queue.
 ///
-/// Errors: always `Unknown`, because the messages are already leased.
+/// Errors: always `Unknown`, because the messages are already leased. With a request id they then
+/// stay leased, because the retry delivers them.
 pub(super) async fn read_messages(
     leader: ShardLeader<'_>,
     queue: QueueId,
     deliveries: &[LeasedMessage],
+    has_request_id: bool,
 ) -> ServiceResult<Vec<Message>> {
     let (messages, read_count) = read_fitting(leader, queue, deliveries)?;
 
@@ -69,7 +71,9 @@ pub(super) async fn read_messages(
     if messages.len() < examined.len() {
         Box::pin(drop_lost_messages(leader.shard, queue, examined)).await;
     }
-    if !excess.is_empty() {
+
+    let is_kept_for_retry = has_request_id && messages.is_empty();
+    if !excess.is_empty() && !is_kept_for_retry {
         let excess = excess.iter().map(|delivery| (delivery.receipt, delivery.id)).collect();
         Box::pin(return_excess(leader.shard, queue, excess)).await;
     }

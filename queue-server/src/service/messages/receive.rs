@@ -99,7 +99,7 @@ pub(in crate::service) async fn receive_notifications_in(
 
     let mut budget = ReplyBudget::default();
     let fitting = reply.messages.iter().take_while(|it| budget.try_reserve(*it)).count().max(1);
-    // The first attempt has returned the excess. A second return would take back another attempt.
+    // Only the first attempt returns the excess. A second return would take back another attempt.
     if is_retry {
         reply.messages.truncate(fitting);
     } else if fitting < reply.messages.len() {
@@ -650,7 +650,8 @@ async fn deliver(
     let ShardLeader { service, shard } = leader;
     let node = service.node();
 
-    let messages = read_messages(leader, queue, &leases.deliveries).await?;
+    let has_request_id = calls[0].request.is_some_and(|request| request.session != 0);
+    let messages = read_messages(leader, queue, &leases.deliveries, has_request_id).await?;
     record_receives(node.replica(), &calls[0].queue, &messages, leases.commit, leases.began);
     service.taps().record(shard.id(), queue, &messages);
 
