@@ -53,7 +53,7 @@ pub use tercet_proto::queue::v1::{
     ListTopicsReply, Message, MessageAttribute, MessageChange, MessageEvent, MessageFilter,
     MessageResult, MessageState, MigrationPhase, NewMessage, NewPublication, Override, PeekReply,
     PublishReply, QueueAttributes, Rate, ReceiptResult, RequestId, RetryStrategy, RunScheduleReply,
-    Schedule, ScheduleStatus, SearchReply, SearchRequest, SendReply, SignatureVersion,
-    StartRedriveRequest, Subscription, SubscriptionState, TailReply, TenantLimits, TopicAttributes,
-    TransactionPolicy, Wait, WaitReason, subscription::Endpoint,
+    Schedule, ScheduleStatus, SearchReply, SearchRequest, SendReply, SetQueueAttributesRequest,
+    SignatureVersion, StartRedriveRequest, Subscription, SubscriptionState, TailReply,
+    TenantLimits, TopicAttributes, TransactionPolicy, Wait, WaitReason, subscription::Endpoint,
 };

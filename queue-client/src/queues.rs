@@ -110,22 +110,14 @@ impl Client {
 
     /// Tells which messages a change of attributes and overrides would delete. It changes nothing.
     ///
-    /// Errors: `Refused`, if the queue does not exist, or if an attribute or an override is out of
-    /// range.
+    /// Errors: `Refused`, if the change itself would be refused.
     pub async fn preview_queue_change(
         &self,
-        queue: &str,
-        attributes: QueueAttributes,
-        overrides: Vec<Override>,
+        change: SetQueueAttributesRequest,
     ) -> Result<SetQueueAttributesReply, Error> {
-        let call = SetQueueAttributesRequest {
-            queue: queue.to_owned(),
-            attributes: Some(attributes),
-            overrides,
-            dry_run: true,
-            ..SetQueueAttributesRequest::default()
-        };
-        Box::pin(self.run(call, CallTarget::Queue(queue))).await
+        let queue = change.queue.clone();
+        let call = SetQueueAttributesRequest { dry_run: true, ..change };
+        Box::pin(self.run(call, CallTarget::Queue(&queue))).await
     }
 
     /// Deletes a queue with all its messages.

@@ -1,6 +1,6 @@
 //! Finds the messages that a change of settings would delete. Each command asks before it makes such a change.
 
-use tercet_client::{Client, Override, QueueAttributes};
+use tercet_client::{Client, QueueAttributes, SetQueueAttributesRequest};
 
 use crate::error::Error;
 use crate::output::{Confirmation, note};
@@ -27,11 +27,10 @@ pub(crate) fn warn(losses: &[String]) {
 /// the change.
 pub(crate) async fn of_queue_change(
     client: &Client,
-    queue: &str,
-    attributes: QueueAttributes,
-    overrides: Vec<Override>,
+    change: SetQueueAttributesRequest,
 ) -> Result<Vec<String>, tercet_client::Error> {
-    let preview = client.preview_queue_change(queue, attributes, overrides).await?;
+    let queue = change.queue.clone();
+    let preview = client.preview_queue_change(change).await?;
     Ok(match preview.would_delete.as_str() {
         "" => Vec::new(),
         messages => vec![format!("with this change, queue {queue} deletes {messages}")],

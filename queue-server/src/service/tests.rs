@@ -390,6 +390,7 @@ async fn metadata_is_compared_before_a_change_and_earlier_redrives_are_listed() 
         remove_metadata: vec!["old".to_owned()],
         expected_metadata: [entry("old")].into(),
         dry_run: false,
+        assume_dead_letter_queue: false,
     };
     node.run(set.clone()).await;
     let repeat = node.service.call(&Caller::keyless("test", Origin::LOCAL), set).await;

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 use serde_json::json;
-use tercet_client::{Client, FilterKind, SubscriptionChange};
+use tercet_client::{Client, FilterKind, SetQueueAttributesRequest, SubscriptionChange};
 use tercet_proto::admin::v1::Role;
 use tercet_proto::outcome::PERMISSION_DENIED;
 use toml::Table;
@@ -114,12 +114,14 @@ async fn find_losses(
     changes: &[Change],
     is_dry_run: bool,
 ) -> Result<Vec<String>, Error> {
-    let mut created: BTreeSet<&String> = BTreeSet::new();
+    let mut created = BTreeSet::new();
+    let mut changed = BTreeSet::new();
     let mut all = Vec::new();
     for change in changes {
         match change {
             Change::Queue(name, Transition { before: None, .. }) => {
                 created.insert(name);
+                changed.insert(name);
             }
             // A second change closes a cycle of dead-letter queues.
             Change::Queue(name, _) if created.contains(name) => {}
@@ -127,13 +129,10 @@ async fn find_losses(
                 all.extend(losses::of_queue_deletion(client, name).await?);
             }
             Change::Queue(name, Transition { before: Some(before), after: Some(after) }) => {
-                let mut update = after.update_of(before);
-                // The server refuses a dead-letter queue that does not exist yet.
-                if after.dead_letter_queue.as_ref().is_some_and(|it| created.contains(it)) {
-                    update.dead_letter = None;
-                }
+                let preview = queue_preview(name, before, after, &changed);
+                changed.insert(name);
 
-                match losses::of_queue_change(client, name, update, Vec::new()).await {
+                match losses::of_queue_change(client, preview).await {
                     // A plan is often made with a key pair that may only read.
                     Err(tercet_client::Error::Refused { number: PERMISSION_DENIED, text })
                         if is_dry_run =>
@@ -410,6 +409,24 @@ async fn make_changes(client: &Client, changes: &[Change]) -> Result<(), Error> 
         )));
     }
     Ok(())
+}
+
+/// The dry run of a queue's change, which follows those of the `changed` queues.
+fn queue_preview(
+    name: &str,
+    before: &QueueDefinition,
+    after: &QueueDefinition,
+    changed: &BTreeSet<&String>,
+) -> SetQueueAttributesRequest {
+    let attributes = after.update_of(before);
+    let target = after.dead_letter_queue.as_ref();
+    SetQueueAttributesRequest {
+        queue: name.to_owned(),
+        remove_metadata: removed_keys(before.attributes().metadata, &attributes.metadata),
+        attributes: Some(attributes),
+        assume_dead_letter_queue: target.is_some_and(|target| changed.contains(target)),
+        ..SetQueueAttributesRequest::default()
+    }
 }
 
 /// The keys of the metadata that a change removes.

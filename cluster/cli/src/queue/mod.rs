@@ -12,7 +12,7 @@ mod transfers;
 
 use clap::Subcommand;
 use futures::{StreamExt as _, stream};
-use tercet_client::{Client, GetQueueReply, QueueAttributes};
+use tercet_client::{Client, GetQueueReply, QueueAttributes, SetQueueAttributesRequest};
 use tercet_proto::attributes::overridable_attributes;
 use tercet_proto::queue::v1::QueueName;
 use tokio::time::timeout;
@@ -286,8 +286,12 @@ async fn update(
     change: QueueAttributes,
     confirmation: Confirmation,
 ) -> Result<(), Error> {
-    let losses = losses::of_queue_change(client, queue, change.clone(), Vec::new()).await;
-    let losses = losses.map_err(Error::queue(queue))?;
+    let preview = SetQueueAttributesRequest {
+        queue: queue.to_owned(),
+        attributes: Some(change.clone()),
+        ..SetQueueAttributesRequest::default()
+    };
+    let losses = losses::of_queue_change(client, preview).await.map_err(Error::queue(queue))?;
     losses::confirm(confirmation, &losses)?;
 
     let is_overridable = !change.tenants.is_empty()

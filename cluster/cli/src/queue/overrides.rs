@@ -2,7 +2,7 @@
 //! deployment that declares the queue's attributes again does not undo it.
 
 use serde_json::Value;
-use tercet_client::{Client, Override, QueueAttributes};
+use tercet_client::{Client, Override, QueueAttributes, SetQueueAttributesRequest};
 use tercet_proto::attributes::{Attribute, overridable_attributes};
 
 use super::attributes::{SingleValueOptions, with_attributes};
@@ -96,10 +96,13 @@ pub(super) async fn change(
     let overrides = if changes.is_empty() {
         read_overrides(client, &queue).await?
     } else {
+        let preview = SetQueueAttributesRequest {
+            queue: queue.clone(),
+            overrides: changes.clone(),
+            ..SetQueueAttributesRequest::default()
+        };
         let losses =
-            losses::of_queue_change(client, &queue, QueueAttributes::default(), changes.clone())
-                .await
-                .map_err(Error::queue(&queue))?;
+            losses::of_queue_change(client, preview).await.map_err(Error::queue(&queue))?;
         losses::confirm(options.confirmation, &losses)?;
         client.change_overrides(&queue, changes).await.map_err(Error::queue(&queue))?;
         read_overrides(client, &queue).await.map_err(Error::after("the overrides were changed"))?

@@ -3,6 +3,7 @@
 use tercet_machine::{RequestId, ShardId};
 use tercet_proto::controls::setting_of_tag;
 use tercet_proto::queue::v1::*;
+use tercet_queue_core::limits::MAX_QUEUE_SHARDS;
 use tercet_queue_core::{
     AttributeChanges, Attributes, Command, Creator, NameKind, QueueAddress, QueueStatus, Refusal,
     Reply, is_fifo, is_queue_name,
@@ -116,8 +117,8 @@ pub(in crate::service) async fn create_queue_in(
         return Err(ServiceError::Migrated { shard: None });
     }
 
-    let changes =
-        attribute_changes(service, &call.queue, call.attributes.as_ref(), author.creator()).await?;
+    let mut changes = attribute_changes(call.attributes.as_ref(), author.creator())?;
+    resolve_dead_letter_queue(service, &call.queue, &mut changes).await?;
     let attributes = default_attributes(&call.queue).changed(changes);
     let denied = denied_by(leader.service, NameKind::Queue, attributes.metadata.entries())?;
     let shown = wire_attributes(&attributes);
@@ -153,12 +154,8 @@ fn requested_changes(attributes: Option<&QueueAttributes>) -> Result<AttributeCh
     }
 }
 
-/// Converts and checks the attributes of a request, and looks up a new dead-letter queue.
-///
-/// Refuses: `PermissionDenied` if the `RedriveAllowPolicy` of that queue does not allow `queue`.
-async fn attribute_changes(
-    service: &QueueService,
-    queue: &str,
+/// Converts and checks the attributes of a request.
+fn attribute_changes(
     attributes: Option<&QueueAttributes>,
     creator: Creator,
 ) -> ServiceResult<AttributeChanges> {
@@ -171,18 +168,6 @@ async fn attribute_changes(
         return Err(ServiceRefusal::FieldUnusable.because(reason));
     }
 
-    if let Some(Some(policy)) = &mut changes.dead_letter {
-        let target = find_queue(service, &policy.queue).await?;
-        policy.shard = target.as_ref().map(|target| ShardId(target.shard));
-        if !takes_dead_letters(target.as_ref(), Some(queue)) {
-            let text = format!(
-                "the RedriveAllowPolicy of {} does not allow dead letters of {queue}",
-                policy.queue
-            );
-            return Err(ServiceRefusal::PermissionDenied.because(text));
-        }
-    }
-
     changes.dead_letter_creator = match changes.dead_letter {
         Some(Some(_)) => Some(creator),
         // When the policy is removed, its creator is cleared too.
@@ -190,6 +175,39 @@ async fn attribute_changes(
         None => None,
     };
     Ok(changes)
+}
+
+/// Looks up the shard of a new dead-letter queue of `queue`.
+///
+/// Refuses: `PermissionDenied` if the `RedriveAllowPolicy` of that queue does not allow `queue`.
+async fn resolve_dead_letter_queue(
+    service: &QueueService,
+    queue: &str,
+    changes: &mut AttributeChanges,
+) -> ServiceResult<()> {
+    let Some(Some(policy)) = &mut changes.dead_letter else { return Ok(()) };
+
+    let target = find_queue(service, &policy.queue).await?;
+    if !takes_dead_letters(target.as_ref(), Some(queue)) {
+        let text = format!(
+            "the RedriveAllowPolicy of {} does not allow dead letters of {queue}",
+            policy.queue
+        );
+        return Err(ServiceRefusal::PermissionDenied.because(text));
+    }
+
+    policy.shard = target.map(|target| ShardId(target.shard));
+    Ok(())
+}
+
+/// For a dry run, places a new dead-letter queue of `queue` in a shard other than `shard`. Then
+/// only its name is checked.
+fn assume_dead_letter_queue(shard: ShardId, queue: &str, changes: &mut AttributeChanges) {
+    if let Some(Some(policy)) = &mut changes.dead_letter
+        && policy.queue != queue
+    {
+        policy.shard = Some(ShardId(shard.0 % MAX_QUEUE_SHARDS + 1));
+    }
 }
 
 /// Checks the dead-letter queue of a subscription, if it names one. Refuses: `PermissionDenied`.
@@ -347,8 +365,16 @@ pub(in crate::service) async fn set_queue_in(
     let metadata = call.attributes.iter().flat_map(|attributes| &attributes.metadata);
     let denied = denied_by(service, NameKind::Queue, metadata)?;
 
-    let mut changes =
-        attribute_changes(service, &call.queue, call.attributes.as_ref(), author.creator()).await?;
+    let mut changes = attribute_changes(call.attributes.as_ref(), author.creator())?;
+    if !call.assume_dead_letter_queue {
+        resolve_dead_letter_queue(service, &call.queue, &mut changes).await?;
+    } else if call.dry_run {
+        assume_dead_letter_queue(shard.id(), &call.queue, &mut changes);
+    } else {
+        let reason = "assume_dead_letter_queue needs dry_run";
+        return Err(ServiceRefusal::FieldUnusable.because(reason));
+    }
+
     changes.metadata.extend(call.remove_metadata.into_iter().map(|key| (key, None)));
     changes.expected_metadata = call.expected_metadata;
     let now = shard.read_stale(|view| view.now)?;
