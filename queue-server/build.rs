@@ -1,6 +1,7 @@
 //! Generates the messages of CMQ's TCP protocol from `src/api/cmq_tcp/cmq.proto` into `OUT_DIR`.
 //!
-//! Must never: need a program that a bare machine with Rust lacks; the compiler of `.proto` files is a crate.
+//! Must never: need a program that a bare machine with Rust lacks; the compiler of `.proto` files
+//! is a crate.
 
 use std::error::Error;
 

@@ -1,4 +1,5 @@
-//! `tercet-bench backups`: what scheduled backups cost a deep queue, and what the loss of all disks does.
+//! `tercet-bench backups`: what scheduled backups cost a deep queue, and what the loss of all disks
+//! does.
 //!
 //! ```text
 //!  fill ─> sends without backups ─> sends with backups ─> destroy all disks ─> restore
@@ -248,7 +249,8 @@ async fn destroy_all_disks(directory: &ClusterDir) -> Result<(), Error> {
         .try_for_each(|data| std::fs::remove_dir_all(&data).map_err(Error::on(&data)))
 }
 
-/// Returns the number of restored messages, once the new cluster has accepted one and delivered one.
+/// Returns the number of restored messages, once the new cluster has accepted one and delivered
+/// one.
 async fn restore(directory: &ClusterDir, target: &str) -> Result<u64, Error> {
     let list =
         operate_with(directory, &["backup", "list", target, "--last=1", "-o", "json"], &[]).await?;

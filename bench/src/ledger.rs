@@ -146,7 +146,8 @@ impl LedgerBenchmark {
         Ok(is_ok)
     }
 
-    /// Measures one phase: transfers money for `--secs`, or until its part of `--transfers` is made.
+    /// Measures one phase: transfers money for `--secs`, or until its part of `--transfers` is
+    /// made.
     async fn run_phase(
         &self,
         name: &str,

@@ -78,7 +78,8 @@ enum BenchCommand {
     Check(check::Check),
     /// Run a steady load for an hour while faults strike; check that nothing is lost or wears out.
     Soak(soak::Soak),
-    /// Send, receive and acknowledge a billion messages, while nodes are killed and backlogs come and go.
+    /// Send, receive and acknowledge a billion messages, while nodes are killed and backlogs come
+    /// and go.
     Billion(billion::Billion),
     /// Fill a queue, back it up, copy it to a new node, restart each node, and drain it.
     Backlog(backlog::BacklogBenchmark),

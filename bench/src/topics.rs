@@ -1,4 +1,5 @@
-//! `tercet-bench topics`: what a publish to many queues costs, and how fast a distant subscriber is served.
+//! `tercet-bench topics`: what a publish to many queues costs, and how fast a distant subscriber is
+//! served.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -37,8 +38,8 @@ const MIN_PUSHES_PER_S: f64 = 1_000.0;
 
 /// Publish 16 KiB to 100 queues in two shards, and then push to a subscriber that takes 200 ms.
 ///
-/// Exits with 0 only if a publish takes at most 250 kB of traffic, and 1,000 pushes a second arrive.
-/// All traffic on the loopback interface counts, so nothing else should use it.
+/// Exits with 0 only if a publish takes at most 250 kB of traffic, and 1,000 pushes a second
+/// arrive. All traffic on the loopback interface counts, so nothing else should use it.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Example: tercet-bench topics")]
 pub(crate) struct TopicsBenchmark {

@@ -1,5 +1,5 @@
-//! The attributes of a queue that have a single value, as one table. The CLI's flags and output, the keys
-//! of a definitions file, the console's form and the tags of SQS are all derived from it.
+//! The attributes of a queue that have a single value, as one table. The CLI's flags and output,
+//! the keys of a definitions file, the console's form and the tags of SQS are all derived from it.
 //!
 //! The dead-letter and transaction policies, the limits of single tenants and the metadata have
 //! several values, so each of these tools has its own form for them.
@@ -333,7 +333,8 @@ impl Attribute {
         })
     }
 
-    /// Parses `text` and sets the attribute in `queue`. Only the server checks the range of the value.
+    /// Parses `text` and sets the attribute in `queue`. Only the server checks the range of the
+    /// value.
     ///
     /// Errors: `text` does not have the form of this attribute's [`Field`].
     pub fn set(&self, queue: &mut QueueAttributes, text: &str) -> Result<(), SettingError> {

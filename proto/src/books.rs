@@ -1,5 +1,5 @@
-//! Accounts for the messages of a queue: how many came in, are stored, and have left. All tools use these
-//! terms.
+//! Accounts for the messages of a queue: how many came in, are stored, and have left. All tools use
+//! these terms.
 
 use crate::queue::v1::{GetRedriveReply, QueueCounters};
 

@@ -23,10 +23,12 @@ pub const PRIORITY: &str = "tercet.priority";
 pub const DELIVER_AT: &str = "tercet.deliver-at";
 /// The message attribute with a key that only one message of a queue can have.
 pub const UNIQUE_KEY: &str = "tercet.unique-key";
-/// The message attribute with the meaning of that key: `until-delivered`, `until-deleted` or `replace`.
+/// The message attribute with the meaning of that key: `until-delivered`, `until-deleted` or
+/// `replace`.
 pub const UNIQUE_MODE: &str = "tercet.unique-mode";
 
-/// Metadata with this prefix belongs to the server. It stores how the value of an SQS tag was spelled.
+/// Metadata with this prefix belongs to the server. It stores how the value of an SQS tag was
+/// spelled.
 pub const SPELLING_PREFIX: &str = "spelling:";
 
 const NONE: &str = "none";
@@ -35,7 +37,8 @@ const DURATION_HELP: &str = "write a number and a unit, such as 30s or 24h";
 const UNITS_MS: [(&str, u64); 5] =
     [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
-/// Why a text is not a valid setting. The message names the expected form, and a `String` is the text.
+/// Why a text is not a valid setting. The message names the expected form, and a `String` is the
+/// text.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum SettingError {
     /// Not a whole number, or too large a one.
@@ -79,8 +82,8 @@ pub enum SettingError {
 
 /// The setting that a tag is meant for, or `None` for an ordinary tag. The setting need not exist.
 ///
-/// A prefix in another case counts too, and so does a dot in place of the colon. Such a misspelled tag is then
-/// refused, and not silently ignored.
+/// A prefix in another case counts too, and so does a dot in place of the colon. Such a misspelled
+/// tag is then refused, and not silently ignored.
 #[must_use]
 pub fn setting_of_tag(key: &str) -> Option<&str> {
     let (prefix, name) = key.split_at_checked("tercet:".len())?;
@@ -94,8 +97,8 @@ fn is_setting_name(name: &str) -> bool {
     tag_attributes().any(|attribute| attribute.name == name) || name.starts_with("tenant:")
 }
 
-/// Parses a limit on messages in flight; `none` is 0. A `0` is refused, because it could mean either
-/// no limit or no delivery.
+/// Parses a limit on messages in flight; `none` is 0. A `0` is refused, because it could mean
+/// either no limit or no delivery.
 ///
 /// Errors: [`SettingError::Count`].
 pub fn parse_count(text: &str) -> Result<u32, SettingError> {
@@ -164,8 +167,8 @@ fn split_unit(ms: u64) -> (u64, &'static str) {
 }
 
 impl GetQueueReply {
-    /// Whether a tenant is paused, by its attributes or by an override. An empty name stands for the
-    /// whole queue.
+    /// Whether a tenant is paused, by its attributes or by an override. An empty name stands for
+    /// the whole queue.
     #[must_use]
     pub fn is_paused(&self, tenant: &str) -> bool {
         match self.overrides.iter().find(|entry| entry.tenant == tenant && entry.name == PAUSED) {
@@ -185,8 +188,8 @@ impl GetQueueReply {
             .collect()
     }
 
-    /// The change of overrides with which an operator pauses or resumes a tenant, or the whole queue.
-    /// Resuming leaves an override only if the attributes have a pause.
+    /// The change of overrides with which an operator pauses or resumes a tenant, or the whole
+    /// queue. Resuming leaves an override only if the attributes have a pause.
     #[must_use]
     pub fn pause_change(&self, tenant: &str, is_paused: bool) -> Override {
         let needs_override = is_paused || self.is_declared_paused(tenant);

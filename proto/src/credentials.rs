@@ -1,5 +1,5 @@
-//! The key pair of a client, sent with each call as `authorization: Basic BASE64(id ":" secret)`. For a role,
-//! the id is `role/NAME`, and the secret is a token of an issuer that the role trusts.
+//! The key pair of a client, sent with each call as `authorization: Basic BASE64(id ":" secret)`.
+//! For a role, the id is `role/NAME`, and the secret is a token of an issuer that the role trusts.
 //!
 //! Secrets are sent only over TLS or to loopback addresses, and are never printed.
 
@@ -48,7 +48,8 @@ impl KeyFileError {
     }
 }
 
-/// A key pair, or a role and a token for it. Credentials from a file are reloaded when the file changes.
+/// A key pair, or a role and a token for it. Credentials from a file are reloaded when the file
+/// changes.
 #[derive(Clone, Eq)]
 pub struct Credentials {
     id: String,
@@ -97,8 +98,8 @@ impl Credentials {
         }
     }
 
-    /// Assumes a role, given by its name or its ARN, with the OIDC token in a file. Kubernetes keeps such a file
-    /// up to date. Fails if it is unreadable or empty.
+    /// Assumes a role, given by its name or its ARN, with the OIDC token in a file. Kubernetes
+    /// keeps such a file up to date. Fails if it is unreadable or empty.
     pub fn of_role(role: &str, token_file: &Path) -> Result<Self, KeyFileError> {
         let token = match std::fs::read_to_string(token_file) {
             Ok(text) if !text.trim().is_empty() => text.trim().to_owned(),
@@ -111,8 +112,8 @@ impl Credentials {
         Ok(Self { id: format!("{ROLE_PREFIX}{name}"), secret: token, source })
     }
 
-    /// The key pair or the role that the SDKs of AWS would take from the environment, if there is one. Fails as
-    /// [`Self::of_role`] does.
+    /// The key pair or the role that the SDKs of AWS would take from the environment, if there is
+    /// one. Fails as [`Self::of_role`] does.
     pub fn from_aws_environment() -> Result<Option<Self>, KeyFileError> {
         if let Some(id) = variable("AWS_ACCESS_KEY_ID")
             && let Some(secret) = variable("AWS_SECRET_ACCESS_KEY")

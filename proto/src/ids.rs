@@ -26,9 +26,9 @@ pub fn parse_uuid(text: &str) -> Option<u128> {
     if uuid(bits).eq_ignore_ascii_case(text) { Some(bits) } else { None }
 }
 
-/// The `MessageId` of a message. Its second and last fields together are the message's numeric id in
-/// hexadecimal. Another cluster, or one that was restored, gives out the same numbers, so the other
-/// 58 bits come from the cluster's id and from `Message::enqueued_ms`.
+/// The `MessageId` of a message. Its second and last fields together are the message's numeric id
+/// in hexadecimal. Another cluster, or one that was restored, gives out the same numbers, so the
+/// other 58 bits come from the cluster's id and from `Message::enqueued_ms`.
 #[must_use]
 pub fn message_uuid(cluster: u64, sent_ms: u64, id: u64) -> String {
     let high = mix_bits(mix_bits(cluster ^ sent_ms) ^ id);

@@ -1,6 +1,6 @@
-//! The gRPC contracts of the queue, and their generated code. The modules define what protobuf cannot
-//! express: limits, credentials, outcomes, trace headers, and the text forms of message ids and of
-//! the settings that control delivery.
+//! The gRPC contracts of the queue, and their generated code. The modules define what protobuf
+//! cannot express: limits, credentials, outcomes, trace headers, and the text forms of message ids
+//! and of the settings that control delivery.
 //!
 //! See `proto/README.md` for the services and for the outcomes of failed calls.
 

@@ -36,8 +36,8 @@ pub const RETRY_AFTER_MS: &str = "tercet-retry-after-ms";
 /// Trailer: the shard that stores the queue.
 pub const SHARD: &str = "tercet-shard";
 
-/// Trailer of gRPC's own retry policy: the milliseconds to wait in place of its backoff, or -1 for no
-/// retry. Source: gRFC A6.
+/// Trailer of gRPC's own retry policy: the milliseconds to wait in place of its backoff, or -1 for
+/// no retry. Source: gRFC A6.
 const PUSHBACK_MS: &str = "grpc-retry-pushback-ms";
 /// The first backoff of `service-config.json`. The policy has only five attempts, and shorter waits
 /// would use them up at once.
@@ -158,8 +158,8 @@ pub fn with_outcome(code: Code, text: &str, outcome: &Outcome) -> Status {
     Status::with_metadata(code, text, trailers)
 }
 
-/// The value for [`PUSHBACK_MS`], if any. A full queue and a rate limit have the same gRPC code, and only the
-/// pushback tells a client that retrying the first is useless.
+/// The value for [`PUSHBACK_MS`], if any. A full queue and a rate limit have the same gRPC code,
+/// and only the pushback tells a client that retrying the first is useless.
 fn pushback(code: Code, outcome: &Outcome) -> Option<MetadataValue<Ascii>> {
     let is_limit = code == Code::ResourceExhausted;
     match outcome {

@@ -4,8 +4,9 @@ use crate::attributes::Value;
 use crate::queue::v1::{DeadLetterCount, QueueAttributes};
 
 impl QueueAttributes {
-    /// A warning if the retention ends before a failing message has had all its attempts. It presumes that each
-    /// attempt lasts for the visibility timeout. All attributes must be set, as in a reply.
+    /// A warning if the retention ends before a failing message has had all its attempts. It
+    /// presumes that each attempt lasts for the visibility timeout. All attributes must be set, as
+    /// in a reply.
     #[must_use]
     pub fn retention_warning(&self) -> Option<String> {
         let policy = self.dead_letter.as_ref()?;

@@ -1,7 +1,7 @@
 //! The gRPC methods as types, for code that treats all of them alike.
 //!
-//! tonic's generated clients and servers compile its whole call path once for each method. Code that
-//! encodes a request first, and then passes bytes, is compiled only once.
+//! tonic's generated clients and servers compile its whole call path once for each method. Code
+//! that encodes a request first, and then passes bytes, is compiled only once.
 
 use prost::Message;
 use prost::bytes::Bytes;

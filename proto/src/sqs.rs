@@ -1,5 +1,5 @@
-//! What a message looks like to a client of Amazon SQS: its receipt handle and its system attributes.
-//! The server's API and the events of `tercet run` share these forms.
+//! What a message looks like to a client of Amazon SQS: its receipt handle and its system
+//! attributes. The server's API and the events of `tercet run` share these forms.
 
 use crate::ids::mix_bits;
 use crate::queue::v1::Message;
@@ -22,8 +22,9 @@ pub fn arn(service: &str, region: &str, resource: &str) -> String {
     format!("arn:aws:{service}:{region}:{ACCOUNT}:{resource}")
 }
 
-/// The time of each message, from the field `sent_ms` of the reply to a send or publish. If that field has a
-/// single time, it stands for all messages. The iterator is endless, so zip it with the ids.
+/// The time of each message, from the field `sent_ms` of the reply to a send or publish. If that
+/// field has a single time, it stands for all messages. The iterator is endless, so zip it with the
+/// ids.
 pub fn sent_times(sent_ms: &[u64]) -> impl Iterator<Item = u64> {
     sent_ms.iter().copied().chain(std::iter::repeat(sent_ms.first().copied().unwrap_or_default()))
 }
@@ -55,8 +56,9 @@ pub fn system_attributes(
     source: Source<'_>,
     message: &Message,
 ) -> impl Iterator<Item = (&'static str, String)> + use<> {
-    // Only a dead letter has an origin here, and its receives include those in its source queue. The origin
-    // of a subscription's dead letter is `topic/name`, which is not a queue that SQS could name.
+    // Only a dead letter has an origin here, and its receives include those in its source queue.
+    // The origin of a subscription's dead letter is `topic/name`, which is not a queue that SQS
+    // could name.
     let origin =
         message.origin.as_ref().filter(|origin| !origin.redriven && !origin.queue.contains('/'));
     let earlier_receives = origin.map_or(0, |origin| origin.times_received);
@@ -112,8 +114,8 @@ pub enum ReceiptHandleError {
 }
 
 impl ReceiptHandle {
-    /// Encodes four `u64`: the delivery, the message id, a hash of the queue's name, and a checksum of
-    /// the first three. The digits are hexadecimal, because AWS's extended client splits at `-`.
+    /// Encodes four `u64`: the delivery, the message id, a hash of the queue's name, and a checksum
+    /// of the first three. The digits are hexadecimal, because AWS's extended client splits at `-`.
     #[must_use]
     pub fn encode(self, queue: &str) -> String {
         let fields = [self.delivery_number, self.message_number, name_hash(queue)];

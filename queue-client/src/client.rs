@@ -31,7 +31,8 @@ use crate::state::ClientState;
 /// of a dropped receive are redelivered when their leases expire, so cancel a waiting receive with
 /// [`Receive::cancel`] instead.
 ///
-/// Each method names its typical refusals. [`Error`] lists the failures that all calls have in common.
+/// Each method names its typical refusals. [`Error`] lists the failures that all calls have in
+/// common.
 #[derive(Clone, Debug)]
 pub struct Client {
     state: Arc<ClientState>,
@@ -134,8 +135,8 @@ impl Client {
         self.send_with_key(queue, String::new(), messages).await
     }
 
-    /// As [`Self::send`]. For five minutes, another send with the same `idempotency_key` stores nothing and
-    /// gets the first reply, also if it comes from another process.
+    /// As [`Self::send`]. For five minutes, another send with the same `idempotency_key` stores
+    /// nothing and gets the first reply, also if it comes from another process.
     ///
     /// Errors: as for [`Self::send`]. Also `Refused`, if the key is too long, or was used for a
     /// different number of messages.
@@ -204,7 +205,8 @@ impl Client {
     }
 
     /// Acknowledges messages. Returns one result for each receipt, in order. After its lease has
-    /// ended, a receipt is refused in a FIFO queue, or while another receive has leased the message.
+    /// ended, a receipt is refused in a FIFO queue, or while another receive has leased the
+    /// message.
     ///
     /// Errors: `Refused`, if a receipt is invalid, or if all are refused.
     pub async fn ack(

@@ -9,13 +9,13 @@ use crate::credentials::Credentials;
 
 /// Settings of a [`crate::Client`].
 ///
-/// The timeouts of an attempt, of connecting and of keep-alive pings suit a fast network. They back off
-/// automatically when a call keeps timing out, so a slow network only needs a [`Self::call_timeout`] that is
-/// long enough for its messages.
+/// The timeouts of an attempt, of connecting and of keep-alive pings suit a fast network. They back
+/// off automatically when a call keeps timing out, so a slow network only needs a
+/// [`Self::call_timeout`] that is long enough for its messages.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// The cluster's public gRPC address, or the addresses of some nodes (`host:port` or a URL). With
-    /// those of nodes, the client finds the leaders and calls them directly.
+    /// The cluster's public gRPC address, or the addresses of some nodes (`host:port` or a URL).
+    /// With those of nodes, the client finds the leaders and calls them directly.
     pub nodes: Vec<String>,
     /// Timeout of a call, including its retries. For a receive it starts when the wait ends.
     pub call_timeout: Duration,
@@ -27,8 +27,8 @@ pub struct ClientConfig {
     pub keepalive_interval: Duration,
     /// A connection is closed if nothing arrives for this time after a ping.
     pub keepalive_timeout: Duration,
-    /// The key pair or the role for all calls. A local cluster may accept calls without one. Without
-    /// [`Self::tls`] it is sent to loopback addresses only.
+    /// The key pair or the role for all calls. A local cluster may accept calls without one.
+    /// Without [`Self::tls`] it is sent to loopback addresses only.
     pub credentials: Option<Credentials>,
     /// The trusted certificate authorities, and optionally a client certificate. Their files are
     /// reloaded when they change. With `None`, connections are not encrypted.

@@ -1,7 +1,8 @@
 //! A TCP connection, below TLS and HTTP/2, that fails when its node stops responding.
 //!
-//! hyper sends the keep-alive pings, but its timeout does not suit a slow network. It cannot back off, and it
-//! ignores the bytes of a large reply that arrive ahead of the ping's answer. So the timeout is applied here.
+//! hyper sends the keep-alive pings, but its timeout does not suit a slow network. It cannot back
+//! off, and it ignores the bytes of a large reply that arrive ahead of the ping's answer. So the
+//! timeout is applied here.
 
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
@@ -52,14 +53,14 @@ struct Connection {
     keepalive_interval: Duration,
     keepalive_timeout: Duration,
     next_check: Pin<Box<Sleep>>,
-    /// When a ping was due, if nothing has arrived since. The timeout counts from then, and not from the last
-    /// read, because this process may have been suspended in between.
+    /// When a ping was due, if nothing has arrived since. The timeout counts from then, and not
+    /// from the last read, because this process may have been suspended in between.
     pinged_at: Option<Instant>,
 }
 
 impl Connection {
-    /// Fails an `operation` that is still pending when the node has been silent for too long. Writes need this
-    /// too, because HTTP/2 reads nothing while it cannot write a ping.
+    /// Fails an `operation` that is still pending when the node has been silent for too long.
+    /// Writes need this too, because HTTP/2 reads nothing while it cannot write a ping.
     fn with_timeout<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -72,7 +73,8 @@ impl Connection {
         loop {
             ready!(self.next_check.as_mut().poll(context));
 
-            // hyper postpones its ping whenever the application takes a reply, so the check is postponed too.
+            // hyper postpones its ping whenever the application takes a reply, so the check is
+            // postponed too.
             let now = Instant::now();
             if let Some(replied_at) = self.timeouts.last_reply_at()
                 && self.pinged_at.unwrap_or(now) < replied_at + self.keepalive_interval

@@ -58,8 +58,8 @@ impl Default for ConsumerConfig {
 /// A received message and its lease.
 #[derive(Debug)]
 pub struct Delivery {
-    /// The message. Its delivery number is a fencing token: a store that remembers the highest one can
-    /// reject writes of a consumer that has lost its lease.
+    /// The message. Its delivery number is a fencing token: a store that remembers the highest one
+    /// can reject writes of a consumer that has lost its lease.
     pub message: Message,
     /// The lease, extended by the consumer.
     pub lease: Lease,
@@ -109,8 +109,8 @@ impl Consumer {
     /// handler continues and can check [`Lease`]. **`Ok` deletes the message even then**, unless
     /// another consumer has it, so a handler that gives up must return an error.
     ///
-    /// If the returned future is dropped, so are the handlers, and their messages are redelivered when
-    /// their leases expire.
+    /// If the returned future is dropped, so are the handlers, and their messages are redelivered
+    /// when their leases expire.
     ///
     /// Errors: `Refused`, if the queue does not exist, or if the key pair may not receive from it.
     pub async fn run<H, W, E>(

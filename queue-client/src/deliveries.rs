@@ -42,7 +42,8 @@ pub struct Deliveries {
 /// Invariant: `withheld` is 0 or less than `at_server`. So the server never runs out of credits
 /// while some are withheld.
 ///
-/// The arithmetic saturates, because the application chooses the grants and the server the messages.
+/// The arithmetic saturates, because the application chooses the grants and the server the
+/// messages.
 #[derive(Debug)]
 struct Credits {
     /// Credits that the server has left.

@@ -5,8 +5,8 @@ use tercet_proto::queue::v1::RequestId;
 
 /// Why a call failed.
 ///
-/// A method's documentation names its typical refusals. Besides those, every call to the cluster can
-/// fail with:
+/// A method's documentation names its typical refusals. Besides those, every call to the cluster
+/// can fail with:
 ///
 /// - `Refused`, if the key pair is invalid or lacks the permission.
 /// - `NotApplied`, if the cluster had no leader, was overloaded or could not be reached until the

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tercet_proto::limits as wire;
 
-/// Protobuf fields of one call. A full batch has about 3,000. A server ends a stream on which a call
-/// has far more.
+/// Protobuf fields of one call. A full batch has about 3,000. A server ends a stream on which a
+/// call has far more.
 pub(crate) const MAX_FIELDS: usize = 16 * 1024;
 /// The server remembers the replies of this many sequence numbers of a session. While request N has
 /// no reply, the client does not send request `N + SESSION_WINDOW` or a later one.
@@ -46,7 +46,8 @@ pub const BACKOFF_FIRST: Duration = Duration::from_millis(10);
 /// Longest pause between tries.
 pub const BACKOFF_CAP: Duration = Duration::from_secs(2);
 
-/// How the timeouts of a call back off while its attempts time out, as multiples of the configured ones.
+/// How the timeouts of a call back off while its attempts time out, as multiples of the configured
+/// ones.
 pub(crate) const TIMEOUT_FACTORS: [u32; 4] = [1, 4, 16, 64];
 /// After a call has needed longer timeouts, its node keeps them for this time.
 pub(crate) const SLOW_NETWORK_DURATION: Duration = Duration::from_secs(60);

@@ -138,7 +138,8 @@ impl Node {
     }
 }
 
-/// A request that asks a follower to redirect to the leader instead of forwarding. That saves later calls a hop.
+/// A request that asks a follower to redirect to the leader instead of forwarding. That saves later
+/// calls a hop.
 pub(crate) fn new_request<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(FOLLOWS_REDIRECTS, MetadataValue::from_static("yes"));

@@ -65,8 +65,8 @@ pub(crate) trait RetryableCall: Send + Sync {
     /// Sets the remaining long-poll time.
     fn set_wait(&mut self, _remaining: Duration) {}
 
-    /// Makes the call at `node` once, and keeps the reply. [`outcome_of`] reads from an error whether
-    /// the call may have been applied.
+    /// Makes the call at `node` once, and keeps the reply. [`outcome_of`] reads from an error
+    /// whether the call may have been applied.
     fn attempt<'a>(
         &'a mut self,
         node: &'a Node,
@@ -130,8 +130,8 @@ struct RetryLoop<'a> {
     permit: Option<Permit>,
     /// Whether an earlier attempt may have been applied.
     in_doubt: bool,
-    /// The last error of each node, by its address. The final error lists them all, because the most useful one
-    /// may come from any node, such as the only one that is still up.
+    /// The last error of each node, by its address. The final error lists them all, because the
+    /// most useful one may come from any node, such as the only one that is still up.
     failures: BTreeMap<String, String>,
     backoff: Backoff,
     timeout_level: TimeoutLevel,
@@ -235,8 +235,8 @@ impl<'a> RetryLoop<'a> {
         Err(self.give_up_error())
     }
 
-    /// Raises the timeouts after an attempt has timed out. The first timeout of a call is blamed on the node, and
-    /// each further one on a slow network.
+    /// Raises the timeouts after an attempt has timed out. The first timeout of a call is blamed on
+    /// the node, and each further one on a slow network.
     fn back_off_timeouts(&mut self, node: &Node, status: &Status) {
         if !self.has_timed_out {
             self.has_timed_out = true;
@@ -431,8 +431,8 @@ impl<'a> RetryLoop<'a> {
         Ok(self.update_routing(shard, node, hint))
     }
 
-    /// Updates the cached routes and leaders after a failure that can be retried. Returns the hint for the next
-    /// attempt.
+    /// Updates the cached routes and leaders after a failure that can be retried. Returns the hint
+    /// for the next attempt.
     fn update_routing(&mut self, shard: Option<u32>, node: &Arc<Node>, mut hint: Hint) -> Hint {
         if hint == Hint::default() && Instant::now() < self.options.deadline {
             // A failure without hints probably comes from the connection, so the node is skipped
@@ -486,9 +486,9 @@ impl<'a> RetryLoop<'a> {
         self.backoff.pause(rand::random())
     }
 
-    /// The time that must be left before the deadline to make another attempt, judging by the one that started at
-    /// `began`. If the deadline interrupted a write, its outcome would become unknown, although all earlier
-    /// attempts were definitely not applied.
+    /// The time that must be left before the deadline to make another attempt, judging by the one
+    /// that started at `began`. If the deadline interrupted a write, its outcome would become
+    /// unknown, although all earlier attempts were definitely not applied.
     fn time_for_reply(&self, began: Instant, hint: &Hint) -> Duration {
         if self.in_doubt || !self.call.is_write() || hint.leader.is_some() {
             return Duration::ZERO;
@@ -537,7 +537,8 @@ async fn sleep_after_cancel(cancel: Option<watch::Receiver<bool>>, grace: Durati
 impl ClientState {
     /// Makes attempts until one succeeds, the call is refused, or the deadline passes.
     ///
-    /// The future is boxed, because the loop runs other loops to locate a name and to open a session.
+    /// The future is boxed, because the loop runs other loops to locate a name and to open a
+    /// session.
     pub(crate) fn retry<'a>(
         &'a self,
         call: &'a mut dyn RetryableCall,

@@ -1,8 +1,9 @@
 //! Timeouts that back off, like the retransmission timeout of TCP (RFC 6298).
 //!
-//! The configured timeouts are short, so that a hanging leader is noticed before the next one is elected. On a
-//! slow network they would end every attempt, because a ping waits behind a large message. So a call that keeps
-//! timing out gets longer timeouts. If it then succeeds, and has needed them, its node keeps them for a while.
+//! The configured timeouts are short, so that a hanging leader is noticed before the next one is
+//! elected. On a slow network they would end every attempt, because a ping waits behind a large
+//! message. So a call that keeps timing out gets longer timeouts. If it then succeeds, and has
+//! needed them, its node keeps them for a while.
 
 use std::time::Duration;
 
@@ -27,8 +28,8 @@ pub(crate) struct TimeoutLevel(usize);
 
 impl TimeoutLevel {
     pub(crate) const CONFIGURED: Self = Self(0);
-    /// This is enough for a round trip on any network. A higher level would delay the first call after a
-    /// partition.
+    /// This is enough for a round trip on any network. A higher level would delay the first call
+    /// after a partition.
     pub(crate) const HIGHEST_FOR_CONNECTING: Self = Self(1);
     const HIGHEST: Self = Self(TIMEOUT_FACTORS.len() - 1);
 
@@ -79,8 +80,8 @@ impl NodeTimeouts {
         highest.map_or(TimeoutLevel::CONFIGURED, TimeoutLevel)
     }
 
-    /// Records that the application has taken a reply. hyper then postpones its ping, even if the reply arrived
-    /// long ago.
+    /// Records that the application has taken a reply. hyper then postpones its ping, even if the
+    /// reply arrived long ago.
     pub(crate) fn record_reply(&self) {
         *self.last_reply_at.lock() = Some(Instant::now());
     }
@@ -106,8 +107,9 @@ impl TimeoutGuard<'_> {
     /// Finds the level that an attempt of this `duration` needs, and keeps it in effect for
     /// [`SLOW_NETWORK_DURATION`].
     ///
-    /// The level is capped at what this attempt has asked for, or what the node keeps already. So a slow server
-    /// does not raise the timeouts, and on a network that stays slow they do not fall back.
+    /// The level is capped at what this attempt has asked for, or what the node keeps already. So a
+    /// slow server does not raise the timeouts, and on a network that stays slow they do not fall
+    /// back.
     pub(crate) fn record_success(self, duration: Duration, config: &ClientConfig) {
         self.timeouts.record_reply();
 

@@ -18,8 +18,8 @@ use crate::retry_loop::CallTarget;
 /// `subscription`.
 #[derive(Clone, Debug, Default)]
 pub struct SubscriptionChange {
-    /// The new settings. The filters and the dead-letter queue in this value are ignored, because the
-    /// two fields below set them.
+    /// The new settings. The filters and the dead-letter queue in this value are ignored, because
+    /// the two fields below set them.
     pub subscription: Subscription,
     /// New filters; an empty list matches all messages.
     pub filters: Option<Vec<String>>,
@@ -132,8 +132,8 @@ impl Client {
         self.run(call, CallTarget::Topic(topic)).await
     }
 
-    /// Lists subscriptions of a topic with `search` in their name, in order. `after` is the `next` field of the
-    /// previous page, or empty for the first page.
+    /// Lists subscriptions of a topic with `search` in their name, in order. `after` is the `next`
+    /// field of the previous page, or empty for the first page.
     ///
     /// Errors: `Refused`, if the topic does not exist, or if `limit` is too large.
     pub async fn list_subscriptions(
@@ -167,7 +167,8 @@ impl Client {
         self.run(call, CallTarget::Topic(topic)).await
     }
 
-    /// As [`Self::get_subscription`], with the bytes of its waiting messages. That takes up to a second.
+    /// As [`Self::get_subscription`], with the bytes of its waiting messages. That takes up to a
+    /// second.
     ///
     /// Errors: as for [`Self::get_subscription`].
     pub async fn measure_subscription(
@@ -227,7 +228,8 @@ impl Client {
         Ok(self.run(call, CallTarget::Topic(topic)).await?.secret)
     }
 
-    /// Deletes a subscription. It still delivers its waiting messages, unless that fails for a minute.
+    /// Deletes a subscription. It still delivers its waiting messages, unless that fails for a
+    /// minute.
     ///
     /// Errors: `Refused`, if the topic or the subscription does not exist.
     pub async fn unsubscribe(&self, topic: &str, name: &str) -> Result<(), Error> {

@@ -1,5 +1,6 @@
-//! Connects the backup scheduler to this node. The leader of the directory takes the backups. If the directory
-//! has none, the leader of another shard does. So backups go on as long as any shard works.
+//! Connects the backup scheduler to this node. The leader of the directory takes the backups. If
+//! the directory has none, the leader of another shard does. So backups go on as long as any shard
+//! works.
 
 use std::sync::{Arc, Weak};
 

@@ -52,8 +52,8 @@ enum InvalidFlag {
     Replicas,
 }
 
-/// Run a node of a cluster. Every message is stored on three nodes, and acknowledged when a majority
-/// has fsynced it.
+/// Run a node of a cluster. Every message is stored on three nodes, and acknowledged when a
+/// majority has fsynced it.
 #[derive(Clone, Debug, Parser)]
 #[command(
     name = "server",
@@ -66,7 +66,8 @@ pub struct Config {
     /// Id of this node, from 1. Never use it again after the node's data is lost.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub node: u64,
-    /// Name of the cluster, which the console shows. Default: the address at which the console is opened.
+    /// Name of the cluster, which the console shows. Default: the address at which the console is
+    /// opened.
     #[arg(long, value_name = "NAME")]
     pub cluster_name: Option<String>,
     /// Folder for the data of this node.
@@ -100,12 +101,12 @@ pub struct Config {
     /// system's. May be given more than once.
     #[arg(long)]
     pub push_ca: Vec<PathBuf>,
-    /// URL by which clients reach the cluster's HTTP address. The nodes probe it, and the links in notifications of
-    /// SNS begin with it. Default: this node's own, which is not probed.
+    /// URL by which clients reach the cluster's HTTP address. The nodes probe it, and the links in
+    /// notifications of SNS begin with it. Default: this node's own, which is not probed.
     #[arg(long, value_name = "URL", value_parser = parse_base_url)]
     pub public_url: Option<String>,
-    /// Port at which the load balancer serves gRPC. `tercet run` finds it through the endpoint of SQS.
-    /// Default: that of --public-grpc, or else of --grpc.
+    /// Port at which the load balancer serves gRPC. `tercet run` finds it through the endpoint of
+    /// SQS. Default: that of --public-grpc, or else of --grpc.
     #[arg(long, value_name = "PORT")]
     pub advertised_grpc_port: Option<u16>,
     /// URL that notifications of SNS name as the folder of their certificate, for libraries that
@@ -132,30 +133,30 @@ pub struct Config {
     /// more than once.
     #[arg(long, value_enum, requires = "tls")]
     pub tls_open: Vec<OpenListener>,
-    /// File with the operator's key pair, "AKID... SECRET", which has all permissions and also works
-    /// without the directory. The same on every node; not all users may read it.
+    /// File with the operator's key pair, "AKID... SECRET", which has all permissions and also
+    /// works without the directory. The same on every node; not all users may read it.
     #[arg(long)]
     pub operator_key: Option<PathBuf>,
-    /// File with the cluster key, which protects all messages and stored secrets. The same on every node;
-    /// not all users may read it. During a rotation it has a second line, with the new key.
+    /// File with the cluster key, which protects all messages and stored secrets. The same on every
+    /// node; not all users may read it. During a rotation it has a second line, with the new key.
     #[arg(long, value_name = "FILE")]
     pub cluster_key: Option<PathBuf>,
-    /// An issuer of OpenID Connect whose tokens roles may trust: its URL, and then any of ca=FILE (its
-    /// certificate authority), token=FILE (a bearer token, for Kubernetes), keys=URL (instead of the
-    /// discovery), console=CLIENT_ID (people sign in to the console there), secret=FILE (of that client) and
-    /// scope=NAME (a further scope), separated by spaces. Repeatable. Only one issuer may have
-    /// console=.
+    /// An issuer of OpenID Connect whose tokens roles may trust: its URL, and then any of ca=FILE
+    /// (its certificate authority), token=FILE (a bearer token, for Kubernetes), keys=URL (instead
+    /// of the discovery), console=CLIENT_ID (people sign in to the console there), secret=FILE (of
+    /// that client) and scope=NAME (a further scope), separated by spaces. Repeatable. Only one
+    /// issuer may have console=.
     #[arg(long = "oidc-issuer", value_name = "ISSUER")]
     pub oidc_issuers: Vec<IssuerConfig>,
-    /// Address or network of trusted proxies, such as 10.0.0.0/8. They may name their clients by the
-    /// PROXY protocol or by X-Forwarded-* headers, and must do one of both. Repeatable.
+    /// Address or network of trusted proxies, such as 10.0.0.0/8. They may name their clients by
+    /// the PROXY protocol or by X-Forwarded-* headers, and must do one of both. Repeatable.
     #[arg(long = "proxy", value_name = "NETWORK")]
     pub proxies: Vec<tercet_net::ProxyNetwork>,
     /// Calls per second that one key pair may make at this node; 0 = unlimited.
     #[arg(long, default_value_t = 0, value_name = "CALLS")]
     pub key_rate: u32,
-    /// Accept SQS settings for a protection that Tercet lacks. They are stored and returned, and have
-    /// no effect. By default they are refused. Repeatable.
+    /// Accept SQS settings for a protection that Tercet lacks. They are stored and returned, and
+    /// have no effect. By default they are refused. Repeatable.
     #[arg(long, value_enum, value_name = "PROTECTION")]
     pub ignore: Vec<Protection>,
     /// Initial member of the cluster, this node included: ID=GRPC_ADDRESS. Once per member.
@@ -169,13 +170,13 @@ pub struct Config {
     #[arg(long, default_value = "40", value_name = "MIB")]
     pub row_store_mib: RowStoreMemory,
     /// Start a new cluster from this backup, as TARGET@NUMBER. The same
-    /// on every node. A node that was restored from it ignores the flag, and one with other data does
-    /// not start. Remove the flag when all nodes have started:
+    /// on every node. A node that was restored from it ignores the flag, and one with other data
+    /// does not start. Remove the flag when all nodes have started:
     /// a node that loses its disk later must not start from the backup.
     #[arg(long, value_name = "BACKUP", value_parser = BackupName::parse_fixed)]
     pub restore: Option<BackupName>,
-    /// Take backups to s3://BUCKET/PREFIX, which the AWS_ variables configure, or to the absolute path
-    /// of a directory that all nodes share. The same on every node.
+    /// Take backups to s3://BUCKET/PREFIX, which the AWS_ variables configure, or to the absolute
+    /// path of a directory that all nodes share. The same on every node.
     #[arg(long, value_name = "TARGET", value_parser = Location::parse_shared)]
     pub backup_target: Option<Location>,
     /// Time from one backup to the next.
@@ -187,18 +188,20 @@ pub struct Config {
     /// gRPC address of a node of the payment server, which the backups then cover too. Repeatable.
     #[arg(long, value_name = "HOST:PORT")]
     pub backup_with: Vec<String>,
-    /// File with the key that encrypts backups, in the form of a cluster key. The same on every node.
-    /// Default: the cluster key.
+    /// File with the key that encrypts backups, in the form of a cluster key. The same on every
+    /// node. Default: the cluster key.
     #[arg(long, value_name = "FILE")]
     pub backup_key: Option<PathBuf>,
     /// Milliseconds for which the node keeps serving after SIGTERM, while /readyz already fails. It
     /// must be longer than a load balancer needs to notice that.
     #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u64).range(..=20_000))]
     pub shutdown_delay_ms: u64,
-    /// Highest feature level to use. Set it to that of the previous release to keep a rollback possible.
+    /// Highest feature level to use. Set it to that of the previous release to keep a rollback
+    /// possible.
     #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(u32).range(1..=i64::from(FeatureLevel::LATEST.0)))]
     pub max_feature_level: Option<u32>,
-    /// For tests of upgrades only: claims the next feature level. No release can continue such data.
+    /// For tests of upgrades only: claims the next feature level. No release can continue such
+    /// data.
     #[arg(long, hide = true, conflicts_with = "max_feature_level")]
     pub imitate_next_release: bool,
     /// Milliseconds that a command waits for more commands to batch into its log entry. 0 gives the
@@ -339,8 +342,8 @@ impl Config {
         listeners
     }
 
-    /// Whether named proxies terminate the TLS of clients. A gRPC call carries its secret, so `--plain` alone
-    /// does not exempt `--public-grpc` from TLS.
+    /// Whether named proxies terminate the TLS of clients. A gRPC call carries its secret, so
+    /// `--plain` alone does not exempt `--public-grpc` from TLS.
     pub(crate) const fn has_tls_proxy(&self) -> bool {
         self.plain && !self.proxies.is_empty()
     }

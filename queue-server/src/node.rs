@@ -1,7 +1,7 @@
 //! The state of one server process: its shards, and whether it is ready to serve.
 //!
-//! Shard 0 is the directory, which maps names to shards. The other shards contain queues and topics. A
-//! node has a replica of the directory, and of some of the others.
+//! Shard 0 is the directory, which maps names to shards. The other shards contain queues and
+//! topics. A node has a replica of the directory, and of some of the others.
 
 use std::num::NonZero;
 use std::sync::{Arc, OnceLock};
@@ -167,7 +167,8 @@ impl Node {
         &self.name
     }
 
-    /// The nodes that are down and when they are replaced. Empty unless this node leads the directory.
+    /// The nodes that are down and when they are replaced. Empty unless this node leads the
+    /// directory.
     pub(crate) fn replacement_status(&self) -> Vec<DownNode> {
         self.replacement_status.read().clone()
     }

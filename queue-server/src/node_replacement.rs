@@ -77,7 +77,8 @@ pub(crate) async fn run(service: QueueService, replace_after: Option<Duration>) 
     }
 }
 
-/// Notes the time for each node that `is_up`, and returns for how long each other node has been down.
+/// Notes the time for each node that `is_up`, and returns for how long each other node has been
+/// down.
 fn update_downtimes(
     last_response: &mut BTreeMap<u64, Instant>,
     nodes: &Addresses,

@@ -13,8 +13,8 @@ use tercet_replica::{RaftNode, RestoreHooks, ShardBackup, StartError};
 
 use crate::config::Config;
 
-/// Restores the directory, and each other shard of which this node is an initial member. Does nothing on a
-/// node that was restored from this backup, and fails on one with other data.
+/// Restores the directory, and each other shard of which this node is an initial member. Does
+/// nothing on a node that was restored from this backup, and fails on one with other data.
 ///
 /// After an error the node must not start, because the backup may be only partly restored.
 pub(crate) async fn restore(

@@ -264,7 +264,8 @@ pub(crate) async fn serve(
         http_api.serve(http, tls_listeners.http.clone(), limiter.clone(), node.shutdown().clone());
     let http_task = tercet_runtime::spawn(OptionFuture::from(http_opened).then(|_| http_served));
 
-    // A restore can take hours. gRPC starts only afterwards, so that no peer reaches the node meanwhile.
+    // A restore can take hours. gRPC starts only afterwards, so that no peer reaches the node
+    // meanwhile.
     if let Some(backup) = &config.restore {
         restore(&replica, backup, &backup_keys, &config).await?;
     }

@@ -150,8 +150,8 @@ impl App {
         voting.retain(|status| !status.is_damaged && status.voters.contains(&self.replica.node()));
 
         for set in self.sets.ids() {
-            // During a move or a repair a node has only one shard of a set. It forwards the requests
-            // for that set, and is ready without its services.
+            // During a move or a repair a node has only one shard of a set. It forwards the
+            // requests for that set, and is ready without its services.
             let shards = voting.iter().filter(|status| SetId::of_shard(status.shard) == Some(set));
             let has_whole_set = shards.count() == SHARDS_PER_SET as usize;
             if has_whole_set && self.sets.local::<SetShards>(set).is_none() {

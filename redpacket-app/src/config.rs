@@ -78,8 +78,8 @@ pub struct Config {
     /// reloaded.
     #[arg(long)]
     pub tls: Option<PathBuf>,
-    /// Listener that also accepts clients without a certificate, as `http` for phones. Can be given more
-    /// than once.
+    /// Listener that also accepts clients without a certificate, as `http` for phones. Can be given
+    /// more than once.
     #[arg(long, value_enum, requires = "tls")]
     pub tls_open: Vec<TlsListener>,
     /// Serve HTTP without TLS on an address beyond loopback, for a trusted network or behind a
@@ -87,7 +87,8 @@ pub struct Config {
     #[arg(long)]
     pub plain: bool,
     /// Number of sets of a new cluster. Give the same to every node. Users stay in their set, so
-    /// start with as many as the cluster may ever have nodes; add more with `redpacket-app set add`.
+    /// start with as many as the cluster may ever have nodes; add more with
+    /// `redpacket-app set add`.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..))]
     pub sets: u16,
     /// Number of nodes of each set of a new cluster.
@@ -121,9 +122,9 @@ pub struct Config {
     /// local clusters.
     #[arg(long)]
     pub open_registration: bool,
-    /// File with the session key, which signs sessions and encrypts the key of the data. It needs at
-    /// least 32 bytes and must be the same on every node. To replace it, give two, separated by a comma:
-    /// the first is used, and both are accepted. Default: the variable TERCET_SESSION_KEY.
+    /// File with the session key, which signs sessions and encrypts the key of the data. It needs
+    /// at least 32 bytes and must be the same on every node. To replace it, give two, separated by
+    /// a comma: the first is used, and both are accepted. Default: the variable TERCET_SESSION_KEY.
     #[arg(long)]
     pub session_key_file: Option<PathBuf>,
     /// File with the credential of a program, NAME.SECRET. The program may use the ledger's
@@ -137,8 +138,8 @@ pub struct Config {
     /// --keyless.
     #[arg(long)]
     pub queue_key: Option<PathBuf>,
-    /// Publish the journal of each set to the topic NAME-SET of the queue. Each posting is delivered
-    /// at least once.
+    /// Publish the journal of each set to the topic NAME-SET of the queue. Each posting is
+    /// delivered at least once.
     #[arg(long, value_name = "NAME")]
     pub journal_topic: Option<String>,
     /// Maximum requests per second from one user; 0: unlimited. Default: 20, or unlimited with
@@ -185,19 +186,21 @@ pub struct Config {
     #[arg(long)]
     pub risk: Option<String>,
     /// Backup to restore into an empty node, as TARGET@NUMBER. Give all nodes of the new cluster,
-    /// queue nodes included, the same backup. A node that was restored from it ignores the flag, and
-    /// one with other data does not start. Remove this flag once
-    /// all nodes have started: a node that loses its disk later must not start from the backup.
+    /// queue nodes included, the same backup. A node that was restored from it ignores the flag,
+    /// and one with other data does not start. Remove this flag once all nodes have started: a node
+    /// that loses its disk later must not start from the backup.
     #[arg(long, value_name = "BACKUP", value_parser = tercet_backup::BackupName::parse_fixed)]
     pub restore: Option<tercet_backup::BackupName>,
-    /// File with the key that encrypts backups: the same as on the queue nodes. It decrypts the backup
-    /// of --restore, and lets the queue nodes include this node in their backups.
+    /// File with the key that encrypts backups: the same as on the queue nodes. It decrypts the
+    /// backup of --restore, and lets the queue nodes include this node in their backups.
     #[arg(long, value_name = "FILE")]
     pub backup_key: Option<PathBuf>,
-    /// Highest feature level to use. Set it to that of the previous release to keep a rollback possible.
+    /// Highest feature level to use. Set it to that of the previous release to keep a rollback
+    /// possible.
     #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(u32).range(1..=i64::from(FeatureLevel::LATEST.0)))]
     pub max_feature_level: Option<u32>,
-    /// For tests of upgrades only: claims the next feature level. No release can continue such data.
+    /// For tests of upgrades only: claims the next feature level. No release can continue such
+    /// data.
     #[arg(long, hide = true, conflicts_with = "max_feature_level")]
     pub imitate_next_release: bool,
     /// Only check the settings, and exit. `tercet install` does that before it stops a node.

@@ -8,8 +8,8 @@
 //!
 //! Invariant: nothing that is stored, or that a merchant keeps, depends on a session key.
 //!
-//! A node may have several session keys. The first signs and encrypts, and all are accepted. They never
-//! leave the node. Programs have credentials of their own, see `access::programs`.
+//! A node may have several session keys. The first signs and encrypts, and all are accepted. They
+//! never leave the node. Programs have credentials of their own, see `access::programs`.
 
 #[cfg(test)]
 use std::fs::Permissions;
@@ -172,8 +172,8 @@ impl SessionKeys {
         Self { roots: SigningKeys { current: HmacKey::extract(current.as_bytes()), others } }
     }
 
-    /// Reads the keys from `file`, or else takes `env_secret`, the value of [`SECRET_VARIABLE`]. Commas
-    /// or line breaks separate them. With `--open-registration` they are optional. Errors:
+    /// Reads the keys from `file`, or else takes `env_secret`, the value of [`SECRET_VARIABLE`].
+    /// Commas or line breaks separate them. With `--open-registration` they are optional. Errors:
     /// `NoSessionKey`; as [`read_secret`] and [`check_secret`].
     pub(crate) fn read(
         file: Option<&Path>,
@@ -196,8 +196,8 @@ impl SessionKeys {
         Ok(Self::new(current, others))
     }
 
-    /// Encrypts the data key under the first key, which replaces the key `retired`. The result consists of
-    /// the nonce, the AES-256-GCM ciphertext with its tag, and `retired`.
+    /// Encrypts the data key under the first key, which replaces the key `retired`. The result
+    /// consists of the nonce, the AES-256-GCM ciphertext with its tag, and `retired`.
     pub(crate) fn wrap(&self, DataKey(key): DataKey, retired: Fingerprint) -> Bytes {
         let nonce: [u8; NONCE_LEN] = rand::random();
         let mut bytes = key.to_vec();
@@ -207,8 +207,8 @@ impl SessionKeys {
         [&nonce[..], &bytes, &retired].concat().into()
     }
 
-    /// Whether this node's first key is the one that was replaced last. A node that has missed a rotation
-    /// must not undo it.
+    /// Whether this node's first key is the one that was replaced last. A node that has missed a
+    /// rotation must not undo it.
     pub(crate) fn is_retired_in(&self, wrapped: &[u8]) -> bool {
         wrapped.ends_with(&fingerprint_of(&self.roots.current))
     }
@@ -270,7 +270,8 @@ impl ClusterKeys {
     }
 }
 
-/// Reads a file with a secret, without surrounding white space. Errors: `Unreadable`, `WorldReadable`.
+/// Reads a file with a secret, without surrounding white space. Errors: `Unreadable`,
+/// `WorldReadable`.
 pub(crate) fn read_secret(file: &Path) -> Result<String, SecretError> {
     let unreadable = |source| SecretError::Unreadable { file: file.to_owned(), source };
 

@@ -3,8 +3,8 @@
 //! user's wallet. Amounts are in fen, 1/100 yuan.
 //!
 //! The server has WeChat's four systems. Each owns its state, and imports only those below it. They
-//! use a message queue and two replicated state machines, the ledger and the packets. A *set* is one
-//! shard of each, with its queues.
+//! use a message queue and two replicated state machines, the ledger and the packets. A *set* is
+//! one shard of each, with its queues.
 //!
 //! ```text
 //!  api      HTTP and gRPC: decode, call a system, encode

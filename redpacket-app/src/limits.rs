@@ -85,8 +85,9 @@ pub(crate) const MAX_BATCH_BYTES: usize = 2 * MIB;
 pub(crate) const IMMEDIATE_CREDIT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an open waits for the queue to confirm its credit.
 pub(crate) const QUEUE_CONFIRMATION_WAIT: Duration = Duration::from_millis(300);
-/// While a node is so overloaded that it throttles opens, a worker delays a credit until it has been in
-/// the queue for this long. So a peak that does not end delays credits, but does not stop them.
+/// While a node is so overloaded that it throttles opens, a worker delays a credit until it has
+/// been in the queue for this long. So a peak that does not end delays credits, but does not stop
+/// them.
 pub(crate) const MAX_PEAK_PAUSE: Duration = Duration::from_secs(10);
 /// How long a worker waits until the user's set has a credit.
 pub(crate) const WORKER_DELIVERY_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -94,7 +95,8 @@ pub(crate) const WORKER_DELIVERY_TIMEOUT: Duration = Duration::from_millis(1500)
 pub(crate) const PENDING_INDEX_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Timeout for queueing a credit. After it, the sweep queues the credit.
 pub(crate) const QUEUE_SEND_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout of a worker for one credit. After it, the worker nacks the message, which is redelivered later.
+/// Timeout of a worker for one credit. After it, the worker nacks the message, which is redelivered
+/// later.
 pub(crate) const WORKER_CREDIT_TIMEOUT: Duration = Duration::from_secs(4);
 /// A packet that is not created within this time after its payment is created by a worker.
 pub(crate) const PACKET_CREATION_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -254,10 +256,11 @@ pub(crate) const RISK_BURST: Duration = Duration::from_secs(10);
 
 /// Above this delay of the run queues, fewer people may send a packet. DAGOR has 20 ms.
 pub(crate) const MAX_DELAY_FOR_SENDS: Duration = Duration::from_millis(15);
-/// Above this delay, fewer may tap a packet or read a list. An open takes about five times the delay.
+/// Above this delay, fewer may tap a packet or read a list. An open takes about five times the
+/// delay.
 pub(crate) const MAX_DELAY_FOR_TAPS: Duration = Duration::from_millis(80);
-/// A user who was admitted for a packet can make further calls about it for this long. That is as long
-/// as the page retries.
+/// A user who was admitted for a packet can make further calls about it for this long. That is as
+/// long as the page retries.
 pub(crate) const PASS_LIFETIME: Duration = Duration::from_secs(60);
 /// Minimum and maximum retry-after time of a person in the waiting room.
 pub(crate) const MIN_LINE_RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -287,17 +290,19 @@ pub(crate) const MAX_SUBSCRIBERS_CLOSING: usize = 4;
 pub(crate) const NOTIFY_EVERY: Duration = Duration::from_millis(50);
 /// If all phones must reload their state, this many do so in each such interval.
 pub(crate) const MAX_RELOADS_AT_ONCE: usize = 50;
-/// Changes that wait for the next batch. Beyond this number, the phones of the set reload their state.
+/// Changes that wait for the next batch. Beyond this number, the phones of the set reload their
+/// state.
 pub(crate) const MAX_PENDING_CHANGES: usize = 1 << 18;
-/// Updates that wait for a phone that does not read. Beyond this number, it reloads its state instead.
+/// Updates that wait for a phone that does not read. Beyond this number, it reloads its state
+/// instead.
 pub(crate) const MAX_UNREAD_UPDATES: usize = 128;
 /// A stream watches this many shares that have not arrived, and checks their status this often.
 pub(crate) const MAX_WATCHED_SHARES: usize = 100;
 pub(crate) const SHARE_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// A stream sends a comment this often, so that the phone and proxies know that it is alive.
 pub(crate) const EVENT_KEEPALIVE_EVERY: Duration = Duration::from_secs(15);
-/// A stream ends after a random time between half of this and all of it. The phone then opens another
-/// one, and its session is checked again.
+/// A stream ends after a random time between half of this and all of it. The phone then opens
+/// another one, and its session is checked again.
 pub(crate) const EVENT_STREAM_LIFETIME: Duration = Duration::from_secs(600);
 /// Number of items of each list, newest first, in the state that is sent to a phone.
 pub(crate) const STATE_ITEMS: usize = 20;
@@ -352,7 +357,8 @@ pub(crate) const MAX_CUSTOMER_SHARE_BYTES: usize = 4 * 1024 * 1024;
 /// The same for all callers without credentials, and for each address.
 pub(crate) const MAX_ANONYMOUS_BYTES: usize = 32 * 1024 * 1024;
 pub(crate) const MAX_ANONYMOUS_SHARE_BYTES: usize = MAX_ANONYMOUS_BYTES / 16;
-/// The bytes that a call is charged besides its headers and messages. They cover a response up to that size.
+/// The bytes that a call is charged besides its headers and messages. They cover a response up to
+/// that size.
 pub(crate) const CALL_BYTES: usize = 4 * 1024;
 /// The bytes that a header is charged besides its name and value.
 pub(crate) const HEADER_BYTES: usize = 128;

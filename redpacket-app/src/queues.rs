@@ -71,8 +71,8 @@ impl QueuedCredit {
     }
 }
 
-/// A client of the queue cluster. `key_file` contains its key pair. Fails if an address or that file
-/// is invalid.
+/// A client of the queue cluster. `key_file` contains its key pair. Fails if an address or that
+/// file is invalid.
 pub(crate) fn connect(
     nodes: &[String],
     key_file: Option<&Path>,
@@ -116,8 +116,8 @@ impl Queues {
         }
     }
 
-    /// Keeps [`Self::is_unanswered`] and [`Self::has_other_backup`] up to date, until `stop`. `own` is the
-    /// restoration of this node.
+    /// Keeps [`Self::is_unanswered`] and [`Self::has_other_backup`] up to date, until `stop`. `own`
+    /// is the restoration of this node.
     pub(crate) async fn watch(self, own: Option<Restoration>, mut stop: watch::Receiver<bool>) {
         let client = self.client.with_timeout(WATCH_TIMEOUT);
         let ask = async {
@@ -167,8 +167,8 @@ impl Queues {
         self.is_unanswered.load(Ordering::Relaxed)
     }
 
-    /// The age in milliseconds of the oldest message in the queue of the credits, or 0 if there is none. It is
-    /// `u64::MAX` if the queue has not answered since the last call.
+    /// The age in milliseconds of the oldest message in the queue of the credits, or 0 if there is
+    /// none. It is `u64::MAX` if the queue has not answered since the last call.
     pub(crate) fn take_oldest_credit_ms(&self) -> u64 {
         self.oldest_credit_ms.swap(UNKNOWN_AGE, Ordering::Relaxed)
     }
@@ -257,9 +257,9 @@ impl Queues {
         self.client.publish(topic, vec![publication]).await.map(|_| ())
     }
 
-    /// Subscribes a URL to a topic. `settings` has the URL, the filter and the keys, and replaces those
-    /// of a subscription that exists. Failed requests are retried for a day. Errors: `Refused` if the URL
-    /// is invalid.
+    /// Subscribes a URL to a topic. `settings` has the URL, the filter and the keys, and replaces
+    /// those of a subscription that exists. Failed requests are retried for a day. Errors:
+    /// `Refused` if the URL is invalid.
     pub(crate) async fn subscribe_url(
         &self,
         topic: &str,
@@ -361,8 +361,8 @@ fn oldest_age_ms(reply: &Result<GetQueueReply, Error>) -> u64 {
         Ok(queue) if queue.oldest_unconsumed_ms > 0 => {
             queue.now_ms.saturating_sub(queue.oldest_unconsumed_ms)
         }
-        // The queue is empty. Or it is missing, as after its shard was abandoned, or this node may not
-        // use it.
+        // The queue is empty. Or it is missing, as after its shard was abandoned, or this node may
+        // not use it.
         Ok(_) | Err(Error::Refused { .. }) => 0,
         Err(_) => UNKNOWN_AGE,
     }

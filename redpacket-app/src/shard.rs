@@ -130,9 +130,9 @@ impl<M: AppMachine> Shard<M> {
     /// A circuit breaker for background `work` that waits for this shard. Workers serve both
     /// shards of a set, and would otherwise all end up waiting for the one that is down.
     ///
-    /// The work is dropped if the shard applies nothing for `STALLED_AFTER`. Until the shard applies
-    /// an entry again, one caller at a time may try it, and the others fail at once. The failure is
-    /// `Unknown`, so the work must be safe to repeat.
+    /// The work is dropped if the shard applies nothing for `STALLED_AFTER`. Until the shard
+    /// applies an entry again, one caller at a time may try it, and the others fail at once. The
+    /// failure is `Unknown`, so the work must be safe to repeat.
     pub(crate) async fn unless_stalled<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,

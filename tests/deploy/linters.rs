@@ -138,7 +138,8 @@ fn an_alert_names_each_quota_that_is_nearly_used_up() {
 
 #[test]
 fn an_outage_pages_within_two_minutes_and_a_failover_does_not() {
-    // The values come every ten seconds, and change after a minute. The cluster `staging` stays as it was.
+    // The values come every ten seconds, and change after a minute. The cluster `staging` stays as
+    // it was.
     for (metric, usual, later, alert) in [
         (r#"up{job="tercet-queue","#, 1, "0x20", Some("TercetSilent")),
         (r#"up{job="tercet-app","#, 1, "stale", Some("TercetAppSilent")),

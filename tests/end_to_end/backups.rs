@@ -320,7 +320,8 @@ fn a_backup_says_which_shard_it_lacks_and_restores_its_earlier_copy() {
     assert_eq!(partial["lacks"], json!(["queue shard 2"]), "{directory}");
     assert!(cluster.run_ok(&["backup", "list", target]).contains("queue shard 2"));
 
-    // Without the nodes of shard 1 the directory has no majority, and the leader of shard 2 takes over.
+    // Without the nodes of shard 1 the directory has no majority, and the leader of shard 2 takes
+    // over.
     cluster.run_ok(&["dev", "down"]);
     let scheduled = temp_dir();
     let schedule = [
@@ -366,7 +367,8 @@ fn message(body: &str, group: &str) -> NewMessage {
     }
 }
 
-/// Receives and acknowledges everything. Returns the numbers in the bodies of each of the two groups.
+/// Receives and acknowledges everything. Returns the numbers in the bodies of each of the two
+/// groups.
 async fn drain(client: &Client, queue: &str) -> [Vec<u32>; 2] {
     let mut groups = [Vec::new(), Vec::new()];
     loop {

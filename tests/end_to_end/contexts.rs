@@ -5,7 +5,8 @@ use std::process::Command;
 
 use tercet_tests::local::{LocalCluster, binary, output_text, temp_dir};
 
-/// Runs `tercet` in `home` without naming a cluster. Returns whether it succeeded, and all that it printed.
+/// Runs `tercet` in `home` without naming a cluster. Returns whether it succeeded, and all that it
+/// printed.
 fn run_in(home: &Path, line: &str, env: &[(&str, &str)]) -> (bool, String) {
     let mut command = Command::new(binary("tercet"));
     command.args(line.split(' ')).current_dir(home).env_clear().env("HOME", home);

@@ -1,5 +1,5 @@
-//! Control of delivery: limits, pauses, unique keys, schedules, and changes of messages by their ids.
-//! The programs of the unmodified clients are in `tests/sqs`.
+//! Control of delivery: limits, pauses, unique keys, schedules, and changes of messages by their
+//! ids. The programs of the unmodified clients are in `tests/sqs`.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;

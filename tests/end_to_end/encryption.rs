@@ -1,4 +1,5 @@
-//! Encryption at rest, with real files: what a thief of a disk or a backup finds, and the rotation of both keys.
+//! Encryption at rest, with real files: what a thief of a disk or a backup finds, and the rotation
+//! of both keys.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

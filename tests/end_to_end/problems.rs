@@ -22,7 +22,8 @@ use crate::fixtures::issue_certificate;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const LOCAL_KEY: &str = "AKIDlocal:local";
 const METRICS_TOKEN: &str = "a-token-of-at-least-thirty-two-bytes";
-/// The kinds that need a cluster. A test server shows all others. `tests/operations` causes `unreachable`.
+/// The kinds that need a cluster. A test server shows all others. `tests/operations` causes
+/// `unreachable`.
 const KINDS_OF_NODES: [&str; 5] =
     ["unreachable", "expiring", "cluster_warning", "degraded", "unavailable"];
 
@@ -105,8 +106,8 @@ impl Observer {
         lines.map(str::to_owned).collect()
     }
 
-    /// Waits until the console and the command list exactly these problems. Checks that their alerts
-    /// fire and no others, and returns the command's list.
+    /// Waits until the console and the command list exactly these problems. Checks that their
+    /// alerts fire and no others, and returns the command's list.
     #[track_caller]
     fn expect(&self, expected: &[(&str, &str)]) -> Vec<Value> {
         let expected: Listed = expected.iter().map(|(a, b)| ((*a).into(), (*b).into())).collect();

@@ -42,8 +42,8 @@ async fn messages_leases_and_delays_survive_killing_all_nodes() {
 const MAX_RETENTION_S: u32 = 1_296_000;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Waits until the queue `packet-paid-1` has the maximum retention. Its messages trigger the creation
-/// of red packets that are already paid for, so they should not expire.
+/// Waits until the queue `packet-paid-1` has the maximum retention. Its messages trigger the
+/// creation of red packets that are already paid for, so they should not expire.
 async fn wait_for_max_retention(client: &Client) {
     let wait = Wait::up_to(TIMEOUT).every(Duration::from_millis(100));
     loop {

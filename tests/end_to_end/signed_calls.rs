@@ -38,7 +38,8 @@ pub(crate) fn sns(key: &Credentials, host: &str, pairs: &str) -> String {
 /// `header` is signed as the last one. Each request has a new invocation id.
 fn aws_request(key: &Credentials, host: &str, service: &str, header: &str, body: &str) -> String {
     thread_local! {
-        /// Each test has its own. A signature expires before a run of all tests in one process ends.
+        /// Each test has its own. A signature expires before a run of all tests in one process
+        /// ends.
         static SIGNED_AT: String = {
             let date = Command::new("date").args(["-u", "+%Y%m%dT%H%M%SZ"]).output();
             String::from_utf8_lossy(&date.expect("run date").stdout).trim().to_owned()

@@ -127,7 +127,8 @@ async fn connect_error(config: ClientConfig) -> String {
         .map_or_else(|| "connected".to_owned(), |error| error.to_string())
 }
 
-/// Whether a node of `cluster status` has a valid certificate, and a renewed one if it is a queue node.
+/// Whether a node of `cluster status` has a valid certificate, and a renewed one if it is a queue
+/// node.
 fn has_current_certificate(node: &Value) -> bool {
     let is_app = node["node"].as_str().is_some_and(|name| name.starts_with('a'));
     node["certificate_trouble"] == ""

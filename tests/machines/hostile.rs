@@ -7,8 +7,8 @@
 //!
 //! The golden bytes are the expected encodings of each command, reply and row in the golden tests
 //! of the stored formats. The inputs start from them, because random bytes never reach a decoder's
-//! rare paths. `TERCET_ROUNDS=1000000` runs longer, and `TERCET_SEED=7` repeats a seed. `tests/fuzz/`
-//! does the same with coverage feedback.
+//! rare paths. `TERCET_ROUNDS=1000000` runs longer, and `TERCET_SEED=7` repeats a seed.
+//! `tests/fuzz/` does the same with coverage feedback.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -105,8 +105,8 @@ fn mutate(bytes: &mut Vec<u8>, corpus: &[Vec<u8>], rng: &mut StdRng) {
     }
 }
 
-/// An input from the corpus, usually mutated. It is mostly a valid `T`, because a single invalid one
-/// keeps its whole entry from the state machine.
+/// An input from the corpus, usually mutated. It is mostly a valid `T`, because a single invalid
+/// one keeps its whole entry from the state machine.
 fn random_input<T: Layout>(corpus: &[Vec<u8>], rng: &mut StdRng) -> Bytes {
     loop {
         let mut bytes = corpus[rng.random_range(0..corpus.len())].clone();

@@ -5,9 +5,9 @@
 //! - `queue` has the clients and the invariants of a cluster of queue nodes.
 //! - `app` has those of a cluster of payment nodes, with a queue cluster beside it.
 //!
-//! `TERCET_SEEDS=1000 TERCET_FROM=1 TERCET_JOBS=2` runs 1,000 seeds, two at a time; `tests/simulate`
-//! sets these variables. A failed run prints the command that repeats it. `TERCET_LOG=info` prints
-//! the nodes' logs.
+//! `TERCET_SEEDS=1000 TERCET_FROM=1 TERCET_JOBS=2` runs 1,000 seeds, two at a time;
+//! `tests/simulate` sets these variables. A failed run prints the command that repeats it.
+//! `TERCET_LOG=info` prints the nodes' logs.
 
 #![cfg_attr(
     not(feature = "slow"),

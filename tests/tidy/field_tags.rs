@@ -1,6 +1,7 @@
 //! Each named field of a bilrost message states its tag.
 //!
-//! An implicit tag follows from the position of its field, so moving the field would change a stored format.
+//! An implicit tag follows from the position of its field, so moving the field would change a
+//! stored format.
 
 use crate::assert_no_violations;
 use crate::repository::{SourceFile, files, samples};

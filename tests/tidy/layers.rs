@@ -159,8 +159,8 @@ fn upward_imports(file: &SourceFile, layers: &Layers) -> Vec<String> {
     )
 }
 
-/// A call of a method needs no import. So if a higher layer of the queue's state machine added methods to a
-/// type of a lower one, that layer could call upwards unnoticed.
+/// A call of a method needs no import. So if a higher layer of the queue's state machine added
+/// methods to a type of a lower one, that layer could call upwards unnoticed.
 fn check_inherent_impls(file: &SourceFile) -> Vec<String> {
     let Some(rest) = file.path.strip_prefix(CORE_LAYERS.folder) else { return Vec::new() };
     let own_module = rest.split(['/', '.']).next().unwrap_or_default();
@@ -211,7 +211,8 @@ fn imported_from<'a>(source: &'a RustSource, name: &str) -> Option<&'a str> {
     Some(&source.tokens[import + 3].text)
 }
 
-/// The root of the crate exports types of all layers, so an import from there could come from above.
+/// The root of the crate exports types of all layers, so an import from there could come from
+/// above.
 fn check_root_imports(file: &SourceFile) -> Vec<String> {
     if !file.path.starts_with(CORE_LAYERS.folder) || file.is_test() {
         return Vec::new();

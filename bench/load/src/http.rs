@@ -1,5 +1,5 @@
-//! A client of HTTP/1.1 that costs little enough that the servers are what gets measured. The caller
-//! encodes the request, and each call in flight has a keep-alive connection of its own.
+//! A client of HTTP/1.1 that costs little enough that the servers are what gets measured. The
+//! caller encodes the request, and each call in flight has a keep-alive connection of its own.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};

@@ -230,7 +230,8 @@ impl MessageLog {
         (self.longest_gap, self.last_confirm) = (Duration::ZERO, start);
     }
 
-    /// Leaves the time since the last confirmed send out of the longest gap, because nothing was sent meanwhile.
+    /// Leaves the time since the last confirmed send out of the longest gap, because nothing was
+    /// sent meanwhile.
     pub fn skip_gap(&mut self) {
         self.last_confirm = Instant::now();
     }

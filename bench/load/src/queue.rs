@@ -21,8 +21,8 @@ use crate::messages::MessageLog;
 use crate::process::CostMeasurement;
 use crate::recorder::{PhaseResult, Recorder};
 
-/// A body begins with the number of the message and the time at which it should have been sent. Both
-/// are hexadecimal, because SQS accepts only text.
+/// A body begins with the number of the message and the time at which it should have been sent.
+/// Both are hexadecimal, because SQS accepts only text.
 pub const HEADER_BYTES: usize = 2 * FIELD_DIGITS;
 const FIELD_DIGITS: usize = 16;
 /// The name of a phase in which producers and consumers run at the same time.

@@ -334,8 +334,8 @@ impl SqsClient {
         arn.map(|(arn, _)| arn.to_owned()).ok_or_else(|| missing("TopicArn"))
     }
 
-    /// Subscribes the queue of this name to a topic, with raw message delivery. Its filter rejects the
-    /// decoys of [`Self::publish`].
+    /// Subscribes the queue of this name to a topic, with raw message delivery. Its filter rejects
+    /// the decoys of [`Self::publish`].
     pub async fn subscribe(&self, topic_arn: &str, queue: &str) -> Result<(), SqsCallError> {
         let parameters = [
             ("TopicArn", topic_arn),

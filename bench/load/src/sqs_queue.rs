@@ -28,8 +28,8 @@ pub struct SqsQueue {
 }
 
 impl SqsQueue {
-    /// A client of the queue with this URL. At most `senders` sends are in flight; further ones wait,
-    /// as in the connection pool of an SDK.
+    /// A client of the queue with this URL. At most `senders` sends are in flight; further ones
+    /// wait, as in the connection pool of an SDK.
     #[must_use]
     pub fn new(client: SqsClient, url: String, senders: usize) -> Self {
         Self { client, url, senders: Semaphore::new(senders) }

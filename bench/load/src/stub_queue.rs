@@ -1,7 +1,7 @@
 //! Tercet through a generated gRPC stub, as a program in any language uses it.
 //!
-//! It makes the same calls as [`crate::sqs_queue`]: each is unary, has a key pair and an idempotency
-//! key, and goes to the next node, whether or not that is the leader.
+//! It makes the same calls as [`crate::sqs_queue`]: each is unary, has a key pair and an
+//! idempotency key, and goes to the next node, whether or not that is the leader.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -1,5 +1,6 @@
-//! The best clients of Kafka and RocketMQ are written in Java. They run in a process of their own, the driver
-//! (`../java`), so that these systems get the same load and the same accounting as all others.
+//! The best clients of Kafka and RocketMQ are written in Java. They run in a process of their own,
+//! the driver (`../java`), so that these systems get the same load and the same accounting as all
+//! others.
 //!
 //! The first byte of a connection says what it is for:
 //!
@@ -11,8 +12,8 @@
 //!       and body; repeated
 //!  R    any byte, to stop                          count u32, each body's header, the outcome of their ack; repeated
 //! ```
-//! An outcome is the length (u16) and the text of an error, which is empty after a success. After any other error, the
-//! driver logs it and closes the connection.
+//! An outcome is the length (u16) and the text of an error, which is empty after a success. After
+//! any other error, the driver logs it and closes the connection.
 
 use std::collections::HashMap;
 use std::io;

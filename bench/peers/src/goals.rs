@@ -35,8 +35,8 @@ struct Goal {
     bound: Bound,
 }
 
-/// The bounds that are fractions come from the run of 27 December 2026, in which RabbitMQ sent 15,998
-/// messages per second, and sent and received 7,529.
+/// The bounds that are fractions come from the run of 27 December 2026, in which RabbitMQ sent
+/// 15,998 messages per second, and sent and received 7,529.
 const GOALS: [Goal; 13] = [
     Goal {
         text: "SQS, single calls: servers' CPU per message ÷ RabbitMQ's",

@@ -6,8 +6,8 @@
 //!                                                                 └──> JSON lines ──> table, goals, plot
 //! ```
 //!
-//! A point is one test case: a load or a fault. The systems take turns in each repeat, which limits the effect
-//! of other programs on the machine.
+//! A point is one test case: a load or a fault. The systems take turns in each repeat, which limits
+//! the effect of other programs on the machine.
 
 mod connection;
 mod driver;
@@ -73,7 +73,8 @@ struct Args {
     /// Directory with a folder for each installed test server, such as `moto`.
     #[arg(long, default_value = "./test-servers")]
     test_servers: PathBuf,
-    /// Directory with the folders `kafka` and `rocketmq`, which have the jars and the compiled drivers.
+    /// Directory with the folders `kafka` and `rocketmq`, which have the jars and the compiled
+    /// drivers.
     #[arg(long, default_value = "./jars")]
     jars: PathBuf,
     /// Systems to measure [default: all].
@@ -183,7 +184,8 @@ async fn measure_system(
             warm_servers.take().unwrap_or_else(|| Servers::new(system, &label, arguments));
         let mut report = |result: PhaseResult| {
             eprintln!("    {}", result.text());
-            // A write error is ignored. Its likely cause is a full disk, which also stops the servers.
+            // A write error is ignored. Its likely cause is a full disk, which also stops the
+            // servers.
             let _ = writeln!(file, "{}", Measurement { system, point, result }.json(repeat));
         };
 

@@ -37,8 +37,8 @@ const PULL_HEARTBEAT: Duration = Duration::from_secs(5);
 /// Messages and requests that the client may buffer.
 const CLIENT_CAPACITY: usize = 65_536;
 const UNLIMITED: usize = 1 << 20;
-/// A larger batch is sent as an atomic batch. By default a stream allows only 50 of those at a time,
-/// and the point `batch10` has up to 96 batches in flight.
+/// A larger batch is sent as an atomic batch. By default a stream allows only 50 of those at a
+/// time, and the point `batch10` has up to 96 batches in flight.
 const MAX_PIPELINED_BATCH: usize = 10;
 const CONSUMER: &str = "c";
 
@@ -252,8 +252,8 @@ impl NatsConnection {
     }
 }
 
-/// Acknowledges a batch. A work queue needs an acknowledgement for each message, so only the replies
-/// can be saved: the server is asked to confirm just the last one.
+/// Acknowledges a batch. A work queue needs an acknowledgement for each message, so only the
+/// replies can be saved: the server is asked to confirm just the last one.
 async fn acknowledge(client: &Client, batch: &[Message]) -> Result<(), String> {
     let Some((last, others)) = batch.split_last() else { return Ok(()) };
     for message in others {

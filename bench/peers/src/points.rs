@@ -75,7 +75,8 @@ const TEST_SERVER_GRACE: Duration = Duration::from_secs(45);
 /// What a cluster may take at a point, beyond `MAX_PHASES` times the duration of a phase.
 const CLUSTER_GRACE: Duration = Duration::from_secs(180);
 const MAX_PHASES: u32 = 10;
-/// Time before and after a fault. A gap of the whole time after it means that the system had not recovered.
+/// Time before and after a fault. A gap of the whole time after it means that the system had not
+/// recovered.
 const BEFORE_FAULT: Duration = Duration::from_secs(4);
 const AFTER_FAULT: Duration = Duration::from_secs(30);
 /// The wait before idle servers are measured, so that their startup work is not counted.
@@ -140,7 +141,8 @@ impl Point {
         }
     }
 
-    /// Whether a system runs under load before it is measured, so that its JIT compiler has finished.
+    /// Whether a system runs under load before it is measured, so that its JIT compiler has
+    /// finished.
     fn needs_warm_up(self, system: System) -> bool {
         system.runs_on_java() && !matches!(self, Self::Start | Self::Idle)
     }
@@ -167,7 +169,8 @@ impl Point {
             consumers: if system.has_unary_calls() {
                 (2 * clients * window).div_ceil(3)
             } else if system == System::Tercet && self == Self::Batch128 {
-                // Each stream has a prefetch count of 256, so together they lease fewer than Kafka's 10,000.
+                // Each stream has a prefetch count of 256, so together they lease fewer than
+                // Kafka's 10,000.
                 8 * clients
             } else if system == System::Rocketmq {
                 // A POP takes at most 32 messages.
@@ -182,7 +185,8 @@ impl Point {
     }
 }
 
-/// Runs the phases of a point. Starts the servers first, unless an earlier point has left them running.
+/// Runs the phases of a point. Starts the servers first, unless an earlier point has left them
+/// running.
 pub(crate) async fn measure(
     point: Point,
     servers: &mut Servers,

@@ -33,14 +33,15 @@ brokerFastFailureEnable=false
 pub(crate) struct RocketMqServers<'a> {
     pub(crate) jars: &'a Path,
     pub(crate) folder: &'a Path,
-    /// The first of 14 consecutive ports: the name server, the controller, and four for each broker.
+    /// The first of 14 consecutive ports: the name server, the controller, and four for each
+    /// broker.
     pub(crate) port: u16,
     pub(crate) driver: Driver,
 }
 
 impl RocketMqServers<'_> {
-    /// Starts the servers and their driver. Returns the servers' process ids, that of the name server last, and the
-    /// brokers' addresses.
+    /// Starts the servers and their driver. Returns the servers' process ids, that of the name
+    /// server last, and the brokers' addresses.
     pub(crate) async fn start(
         &self,
         processes: &mut Processes,

@@ -1,7 +1,8 @@
 //! Servers of the SQS API that are made for tests. Each is one process that keeps its messages in
 //! memory, so they are compared with each other, and not with the clusters.
 //!
-//! Each listens only on 127.0.0.1 and logs no requests. `../run` and `../java/pom.xml` have their versions.
+//! Each listens only on 127.0.0.1 and logs no requests. `../run` and `../java/pom.xml` have their
+//! versions.
 
 use std::path::Path;
 use std::process::Command;

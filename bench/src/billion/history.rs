@@ -17,7 +17,8 @@ const FILE: &str = "billion.json";
 const PLOT: &str = "billion.svg";
 /// The last third of the rounds may need this many times the CPU, memory and disk of the first.
 const MAX_GROWTH: f64 = 1.25;
-/// With fewer messages, the log is still growing to the size that a node keeps when the first third ends.
+/// With fewer messages, the log is still growing to the size that a node keeps when the first third
+/// ends.
 const MIN_JUDGED_MESSAGES: u64 = 15_000_000;
 
 /// A few seconds of a round.

@@ -1,11 +1,13 @@
-//! `tercet-bench billion`: a billion messages through three nodes, in rounds that begin and end with an empty queue.
+//! `tercet-bench billion`: a billion messages through three nodes, in rounds that begin and end
+//! with an empty queue.
 //!
 //! ```text
 //!  a round:   send and receive ─> only send ─> send and receive ─> only receive
 //!  backlog:   none                grows        stays or shrinks    drains
 //! ```
 //!
-//! Each round accounts for its own messages, which bounds the memory. An interrupted round does not count, and is repeated.
+//! Each round accounts for its own messages, which bounds the memory. An interrupted round does not
+//! count, and is repeated.
 
 mod history;
 
@@ -55,10 +57,12 @@ const MAX_IDLE: Duration = Duration::from_secs(90);
 /// A run in which nothing moves for this long has failed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Send, receive and acknowledge a billion messages, while nodes are killed and backlogs come and go.
+/// Send, receive and acknowledge a billion messages, while nodes are killed and backlogs come and
+/// go.
 ///
-/// It takes hours. After an interruption, the same command continues on the same data. Exits with 0 only if
-/// no message is lost or doubled, and if CPU, memory and disk are as level at the end as at the start.
+/// It takes hours. After an interruption, the same command continues on the same data. Exits with 0
+/// only if no message is lost or doubled, and if CPU, memory and disk are as level at the end as at
+/// the start.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   tercet-bench billion --dir billion

@@ -171,8 +171,9 @@ impl NodeVolume {
         Ok(())
     }
 
-    /// A mount namespace that was made meanwhile has a copy of the mount. The next mount would share that
-    /// file system, even after its power failure. Removing the mount point ends all copies.
+    /// A mount namespace that was made meanwhile has a copy of the mount. The next mount would
+    /// share that file system, even after its power failure. Removing the mount point ends all
+    /// copies.
     fn detach_elsewhere(&self) -> Result<(), Error> {
         let path = &self.mount_point;
         fs::remove_dir(path).and_then(|()| fs::create_dir(path)).map_err(Error::on(path))

@@ -1,5 +1,5 @@
-//! Caps the processor time of processes, each in a cgroup of its own. So a small machine can run many
-//! nodes as if each had a slow processor, and still has room for the load.
+//! Caps the processor time of processes, each in a cgroup of its own. So a small machine can run
+//! many nodes as if each had a slow processor, and still has room for the load.
 //!
 //! Invariant: dropping the caps returns the processes to their former cgroups, and removes the new.
 

@@ -1,8 +1,8 @@
 //! `tercet-bench growth`: shows whether more machines serve more requests.
 //!
 //! The *capacity* is measured with equally capped nodes, and with users in proportion to the nodes.
-//! The *cost* of an operation is measured without caps, with the same users and the same low rate at
-//! each size. An operation is a share or a message, with its part of all other requests.
+//! The *cost* of an operation is measured without caps, with the same users and the same low rate
+//! at each size. An operation is a share or a message, with its part of all other requests.
 
 use std::time::Instant;
 
@@ -31,9 +31,9 @@ const MIN_ANSWERED_SHARE: f64 = 0.99;
 
 /// Measure the capacity of clusters of several sizes, and what an operation costs in them.
 ///
-/// Exits with 0 only if the capacity grows by 85 % of the growth in nodes, and processor time, bytes
-/// and calls between nodes per operation grow at most 1.5 times. Each goal compares the last two
-/// sizes.
+/// Exits with 0 only if the capacity grows by 85 % of the growth in nodes, and processor time,
+/// bytes and calls between nodes per operation grow at most 1.5 times. Each goal compares the last
+/// two sizes.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Examples:
   tercet-bench growth app --results .

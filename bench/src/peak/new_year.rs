@@ -1,4 +1,5 @@
-//! `tercet-bench overload app`: New Year's Eve, with five times the people that the nodes can serve.
+//! `tercet-bench overload app`: New Year's Eve, with five times the people that the nodes can
+//! serve.
 //!
 //! ```text
 //!                                  ┌─ onset ─┬─ peak ─────────┐
@@ -6,8 +7,8 @@
 //!  ── more and more ───┘  has formed                          └─ recovery ─ after
 //! ```
 //!
-//! The *best rate* is the highest number of shares per second on the way up. The *capacity* is the number
-//! of people who would want that rate if nobody had to wait.
+//! The *best rate* is the highest number of shares per second on the way up. The *capacity* is the
+//! number of people who would want that rate if nobody had to wait.
 
 use std::sync::Arc;
 
@@ -73,8 +74,8 @@ impl Evening {
         self.add(testbed, "step", people, testbed.secs).await
     }
 
-    /// Lets more and more people come, until the rate stops growing. Returns the step with the best rate,
-    /// and the capacity. A line alone proves nothing, because one slow second can start it.
+    /// Lets more and more people come, until the rate stops growing. Returns the step with the best
+    /// rate, and the capacity. A line alone proves nothing, because one slow second can start it.
     pub(super) async fn find_capacity(
         &mut self,
         testbed: &Testbed,

@@ -46,12 +46,12 @@ const MEDIAN_SLACK_MS: f64 = 10.0;
 
 /// Cap the processor time of three nodes, and offer them up to five times their capacity.
 ///
-/// For the app, exits with 0 only if five times the people still get 80 % of the best rate of shares, and see
-/// each amount within a second.
+/// For the app, exits with 0 only if five times the people still get 80 % of the best rate of
+/// shares, and see each amount within a second.
 ///
-/// For the queue, exits with 0 only if, at the peak, 80 % of the capacity is answered, admitted requests take less
-/// than a second, and each other one is refused in time with "not applied"; and if the latency is as
-/// before two seconds later.
+/// For the queue, exits with 0 only if, at the peak, 80 % of the capacity is answered, admitted
+/// requests take less than a second, and each other one is refused in time with "not applied"; and
+/// if the latency is as before two seconds later.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Examples:
   tercet-bench overload app --cores 0.25 --results .

@@ -32,7 +32,8 @@ pub(super) struct Period {
     pub(super) answers: [u64; KINDS],
     /// How late the load generator began each request.
     pub(super) lateness: Latencies,
-    /// The people who were present, and what they did. Their `answers` are shares that reached a wallet.
+    /// The people who were present, and what they did. Their `answers` are shares that reached a
+    /// wallet.
     pub(super) people: u32,
     pub(super) crowd: CrowdFigures,
     /// The most credits that were in the queue at the end of one of these seconds.

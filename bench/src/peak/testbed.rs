@@ -72,7 +72,8 @@ pub(super) struct TestbedSettings {
     /// How long each load lasts. Units: seconds [default: 4 for the queue, 15 for the app].
     #[arg(long, value_parser = value_parser!(u32).range(2..=600))]
     secs: Option<u32>,
-    /// The connections of all clients of the queue together. A request that finds none free is not sent.
+    /// The connections of all clients of the queue together. A request that finds none free is not
+    /// sent.
     #[arg(long, default_value_t = SDK_CONNECTIONS, value_parser = value_parser!(u32).range(1..=16_000))]
     connections: u32,
     /// Users of the app for each node. No more people can come.
@@ -215,8 +216,8 @@ impl Testbed {
         self.offer((0..secs).map(|_| whole(rate)).collect()).await
     }
 
-    /// The measurements at the highest rate that the queue's nodes keep up with. The search begins at `start`
-    /// requests per second.
+    /// The measurements at the highest rate that the queue's nodes keep up with. The search begins
+    /// at `start` requests per second.
     pub(super) async fn find_capacity(&self, start: f64) -> Result<Period, Error> {
         let kinds = Messages::KINDS;
         let keeps_up = |period: &Period, rate: f64| {

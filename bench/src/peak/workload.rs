@@ -31,7 +31,8 @@ pub(super) trait Workload: Send + Sync + 'static {
     /// Appends the figures of a period to a row.
     fn describe(&self, period: &Period, row: Record) -> Record;
 
-    /// Applies `loads[n]` in second `n`: a number of requests, or of people. Returns a period for each second.
+    /// Applies `loads[n]` in second `n`: a number of requests, or of people. Returns a period for
+    /// each second.
     fn run(self: Arc<Self>, loads: Vec<u32>, connections: u32) -> BoxFuture<'static, Vec<Period>>;
 
     /// The credits that wait in the queue now, if the workload has any and the queue answers.
@@ -54,8 +55,8 @@ pub(super) trait Requests: Send + Sync + 'static {
     fn request(&self) -> BoxFuture<'_, (usize, Outcome)>;
 }
 
-/// Offers `rates[n]` requests in second `n`, and waits for the last replies. The rate depends on the
-/// schedule only: late replies and `Retry-After` do not lower it.
+/// Offers `rates[n]` requests in second `n`, and waits for the last replies. The rate depends on
+/// the schedule only: late replies and `Retry-After` do not lower it.
 pub(super) async fn run_open_loop(
     requests: Arc<dyn Requests>,
     rates: Vec<u32>,
@@ -122,8 +123,8 @@ struct Offer {
     start: Instant,
     /// For each second, the number of requests that are scheduled before its end.
     ends: Vec<u64>,
-    /// Each request in flight takes one. A request that finds none is not sent. If it waited instead, it would
-    /// be offered in a later phase.
+    /// Each request in flight takes one. A request that finds none is not sent. If it waited
+    /// instead, it would be offered in a later phase.
     connections: Semaphore,
     seconds: Mutex<Vec<Period>>,
 }

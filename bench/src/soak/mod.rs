@@ -61,8 +61,8 @@ const MAX_MEASUREMENT: Duration = Duration::from_secs(30);
   tercet-bench soak --payments --users 300 --rate 10
   tercet-bench soak --secs 600 --rate 500 --faults kill,restart,pause")]
 pub(crate) struct Soak {
-    /// Send and open red packets instead of SQS messages. This needs --rate, because senders without
-    /// a limit outrun the people who open.
+    /// Send and open red packets instead of SQS messages. This needs --rate, because senders
+    /// without a limit outrun the people who open.
     #[arg(long, requires = "rate")]
     payments: bool,
     /// Duration of the load. Units: seconds.

@@ -1,5 +1,6 @@
-//! The payment workload of a soak test: a crowd watches its chats and taps each packet. An operation
-//! lets one of its people send one. Packets live for a day, so those with shares left pile up.
+//! The payment workload of a soak test: a crowd watches its chats and taps each packet. An
+//! operation lets one of its people send one. Packets live for a day, so those with shares left
+//! pile up.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -20,7 +20,8 @@ use crate::connection::{self, ConnectError};
 use crate::error::Error;
 use crate::limits::{DOWN_AFTER, STATUS_TIMEOUT};
 
-/// The addresses of the nodes that this command has already timed out on, and that have not responded since.
+/// The addresses of the nodes that this command has already timed out on, and that have not
+/// responded since.
 static SILENT_ADDRESSES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// A node and its status.
@@ -32,7 +33,8 @@ pub struct NodeView {
     pub reply: Result<StatusReply, Arc<StatusError>>,
 }
 
-/// Why a node has not given its status. The texts leave out the node, which the caller's message names.
+/// Why a node has not given its status. The texts leave out the node, which the caller's message
+/// names.
 #[derive(Debug, thiserror::Error)]
 pub enum StatusError {
     /// No connection could be made.
@@ -72,10 +74,11 @@ pub async fn fetch_statuses(nodes: &[NodeEntry]) -> Vec<NodeView> {
     views_of(nodes, join_all(nodes.iter().map(fetch_status)).await)
 }
 
-/// Fetches the status of every node, and gives a silent one [`DOWN_AFTER`] to respond. An overload stalls nodes for
-/// seconds, and that is when an operator needs the commands.
+/// Fetches the status of every node, and gives a silent one [`DOWN_AFTER`] to respond. An overload
+/// stalls nodes for seconds, and that is when an operator needs the commands.
 ///
-/// A command waits that long only once for a node that stays silent, and never for one that refuses connections.
+/// A command waits that long only once for a node that stays silent, and never for one that refuses
+/// connections.
 pub async fn wait_for_statuses(nodes: &[NodeEntry]) -> Vec<NodeView> {
     views_of(nodes, join_all(nodes.iter().map(wait_for_status)).await)
 }
@@ -137,12 +140,14 @@ pub(crate) async fn status(address: &str) -> Result<StatusReply, StatusError> {
     Ok(reply.into_inner())
 }
 
-/// A client of a node's Admin service that connects when it is first used. Fails if the address is invalid.
+/// A client of a node's Admin service that connects when it is first used. Fails if the address is
+/// invalid.
 pub fn client(address: &str) -> Result<AdminClient<Authorized>, Error> {
     Ok(AdminClient::new(connection::authorized(address)?))
 }
 
-/// Connections to nodes, by name, that are made when they are first used. Fails if an address is invalid.
+/// Connections to nodes, by name, that are made when they are first used. Fails if an address is
+/// invalid.
 pub fn connections(nodes: &[NodeEntry]) -> Result<Nodes, Error> {
     nodes
         .iter()

@@ -83,8 +83,8 @@ pub(crate) enum TercetCommand {
     /// Subscriptions of topics.
     #[command(subcommand)]
     Subscription(SubscriptionCommand),
-    /// Create and change queues, schedules, topics and subscriptions until they are as a file defines
-    /// them.
+    /// Create and change queues, schedules, topics and subscriptions until they are as a file
+    /// defines them.
     #[command(after_help = "Examples:
   tercet apply -f queues.toml --dry-run
   tercet apply -f queues.toml --prune")]
@@ -96,11 +96,12 @@ pub(crate) enum TercetCommand {
     /// Set up a cluster, and see its health, its problems and its settings.
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Install this host's bundle from `tercet cluster init`, and start its services. Run it as root.
+    /// Install this host's bundle from `tercet cluster init`, and start its services. Run it as
+    /// root.
     ///
-    /// Run it again to install changed settings or renewed certificates. It shows and checks what changes.
-    /// A running node is restarted only if
-    /// its settings or keys have changed, and only when every shard keeps a majority without it.
+    /// Run it again to install changed settings or renewed certificates. It shows and checks what
+    /// changes. A running node is restarted only if its settings or keys have changed, and only
+    /// when every shard keeps a majority without it.
     #[command(after_help = "Examples:
   tercet install queue1.bundle
   tercet install queue1.bundle --dry-run
@@ -132,8 +133,8 @@ To leave no copy of the bundle's keys on the host, pass it through SSH:
     Cert(CertCommand),
     /// Back up the whole cluster, to S3 or to a directory.
     Backup(BackupArgs),
-    /// Give up lost nodes, and recover the shards that have lost their majority with them. The other
-    /// shards serve meanwhile.
+    /// Give up lost nodes, and recover the shards that have lost their majority with them. The
+    /// other shards serve meanwhile.
     #[command(after_help = "Examples:
   tercet recover --lost 2,3 --dry-run
   tercet recover --lost a1,a2")]
@@ -144,8 +145,8 @@ To leave no copy of the bundle's keys on the host, pass it through SSH:
     /// Saved names for clusters.
     #[command(subcommand)]
     Context(ContextCommand),
-    /// Run a server for tests: one process with SQS on port 9324, until Ctrl-C. Its subcommands move
-    /// its clock, empty it, or run a replicated cluster on this machine.
+    /// Run a server for tests: one process with SQS on port 9324, until Ctrl-C. Its subcommands
+    /// move its clock, empty it, or run a replicated cluster on this machine.
     #[command(
         subcommand,
         after_help = "Examples:
@@ -181,8 +182,8 @@ pub(crate) enum ClusterCommand {
   tercet cluster init --hosts queue1,queue2,queue3 --out prod
   tercet cluster init --hosts a,b,c --zones rack1,rack2,rack3 --load-balancer lb1,lb2 --endpoint sqs.example.com --out prod")]
     Init(InitOptions),
-    /// Write the bundles of a cluster again, with its current settings and new certificates. Use it to add,
-    /// replace or remove a node, to change a setting, and to renew the certificates.
+    /// Write the bundles of a cluster again, with its current settings and new certificates. Use it
+    /// to add, replace or remove a node, to change a setting, and to renew the certificates.
     #[command(after_help = "Examples:
   tercet cluster bundle prod
   tercet cluster bundle prod --add queue4
@@ -193,8 +194,9 @@ pub(crate) enum ClusterCommand {
         after_help = "Example: tercet cluster add-payments prod --hosts a,b,c --load-balancer pay-lb --site pay.example.com --certificate pay.pem"
     )]
     AddPayments(AddPaymentsOptions),
-    /// Show how the cluster is: its health, its problems with their next steps, the nodes, the shards and the fullest
-    /// queues. Exits with 1 if the nodes are not healthy, or a problem is critical.
+    /// Show how the cluster is: its health, its problems with their next steps, the nodes, the
+    /// shards and the fullest queues. Exits with 1 if the nodes are not healthy, or a problem is
+    /// critical.
     #[command(after_help = "Examples:
   tercet cluster status
   tercet cluster status -o wide
@@ -204,7 +206,8 @@ pub(crate) enum ClusterCommand {
         /// Update the page every two seconds, with rates.
         #[arg(long)]
         watch: bool,
-        /// Wait until the nodes are healthy, as between two restarts. Only they decide the exit code then.
+        /// Wait until the nodes are healthy, as between two restarts. Only they decide the exit
+        /// code then.
         #[arg(long, value_name = "DURATION", value_parser = units::duration, conflicts_with = "watch")]
         wait: Option<Duration>,
     },
@@ -222,8 +225,8 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         force: bool,
     },
-    /// End the hold of a cluster that was restored from a backup. It first shows what will expire, and what will be
-    /// sent.
+    /// End the hold of a cluster that was restored from a backup. It first shows what will expire,
+    /// and what will be sent.
     #[command(after_help = "Example: tercet cluster release --dry-run")]
     Release {
         /// Only show that.

@@ -36,8 +36,8 @@ pub struct CredentialFiles {
     #[arg(long, env = "TERCET_KEY", value_name = "FILE", global = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
-    /// The file ca.crt of the cluster. Operators of the payments name a directory with ca.crt, tls.crt and
-    /// tls.key. A local cluster has its own.
+    /// The file ca.crt of the cluster. Operators of the payments name a directory with ca.crt,
+    /// tls.crt and tls.key. A local cluster has its own.
     #[arg(long, env = "TERCET_CERTS", value_name = "PATH", global = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certs: Option<PathBuf>,
@@ -57,13 +57,15 @@ fn absolute_path(path: &Path) -> Result<PathBuf, Error> {
     std::path::absolute(path).map_err(Error::on(path))
 }
 
-/// Why no connection to a node was made. The texts leave out the node, which the caller's message names.
+/// Why no connection to a node was made. The texts leave out the node, which the caller's message
+/// names.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The address is not of the form `HOST:PORT`.
     #[error(transparent)]
     InvalidAddress(tonic::transport::Error),
-    /// Nothing listens at the address. That is how a stopped node usually looks, so the text adds no cause.
+    /// Nothing listens at the address. That is how a stopped node usually looks, so the text adds
+    /// no cause.
     #[error("{UNREACHABLE}")]
     Refused(#[source] tonic::transport::Error),
     /// The TLS handshake has failed, for example because a certificate is not trusted.
@@ -107,7 +109,8 @@ struct Identity {
 /// The files of the command line.
 static COMMAND_LINE_FILES: OnceLock<CredentialFiles> = OnceLock::new();
 static IDENTITY: OnceLock<Identity> = OnceLock::new();
-/// The addresses of payment nodes. These face the internet, so they must not learn a key pair of the queue.
+/// The addresses of payment nodes. These face the internet, so they must not learn a key pair of
+/// the queue.
 static APP_ADDRESSES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// Sends no key pair to this address from now on.
@@ -229,7 +232,8 @@ fn with_credentials(channel: Channel, address: &str) -> Authorized {
     InterceptedService::new(channel, credentials)
 }
 
-/// Connects lazily, without a key pair, as the users of the payment app do. Fails if the address is invalid.
+/// Connects lazily, without a key pair, as the users of the payment app do. Fails if the address is
+/// invalid.
 pub fn channel(address: &str) -> Result<Channel, Error> {
     let endpoint = endpoint(address).map_err(Error::call(address))?;
     Ok(connector().channel(&endpoint))

@@ -127,8 +127,9 @@ impl Contexts {
         std::fs::rename(&temporary, &path).map_err(Error::on(&path))
     }
 
-    /// Fails if the context `name` is that of another cluster than the one with the certificate in `certs`.
-    /// If the saved certificate is gone, its folder has moved, and a common server shows that it is this one.
+    /// Fails if the context `name` is that of another cluster than the one with the certificate in
+    /// `certs`. If the saved certificate is gone, its folder has moved, and a common server shows
+    /// that it is this one.
     pub(crate) fn check_free_for(
         &self,
         name: &str,
@@ -152,8 +153,8 @@ impl Contexts {
         )))
     }
 
-    /// Saves the addresses and the credentials of a context. It becomes the current one if it is new, and no other
-    /// is. Returns whether it is the current one.
+    /// Saves the addresses and the credentials of a context. It becomes the current one if it is
+    /// new, and no other is. Returns whether it is the current one.
     pub(crate) fn save(
         mut self,
         name: &str,

@@ -1,5 +1,5 @@
-//! The subcommands of `tercet dev`. They control a running test server, or manage a replicated cluster
-//! of several processes on this machine, see [`crate::local`].
+//! The subcommands of `tercet dev`. They control a running test server, or manage a replicated
+//! cluster of several processes on this machine, see [`crate::local`].
 
 use std::time::Duration;
 
@@ -44,13 +44,13 @@ pub(crate) enum DevCommand {
         #[command(flatten)]
         server: TestServer,
     },
-    /// Empty a running `tercet dev`, set its clock back, and create the queues of --queue and --init
-    /// again.
+    /// Empty a running `tercet dev`, set its clock back, and create the queues of --queue and
+    /// --init again.
     #[command(after_help = "Example: tercet dev reset")]
     Reset(TestServer),
     /// Start a replicated cluster in the background: a new one, or the stopped one in the
-    /// directory. Returns when all nodes are ready, and prints an endpoint for SQS that survives the loss
-    /// of any of them.
+    /// directory. Returns when all nodes are ready, and prints an endpoint for SQS that survives
+    /// the loss of any of them.
     #[command(after_help = "Examples:
   tercet dev up --sqs-port 9324
   tercet dev up --app

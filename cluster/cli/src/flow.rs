@@ -1,4 +1,5 @@
-//! `tercet flow`: whatever moves messages without a call. A flow outlives the key pair or role that has made it.
+//! `tercet flow`: whatever moves messages without a call. A flow outlives the key pair or role that
+//! has made it.
 
 use clap::{Args, Subcommand, ValueEnum};
 use tercet_proto::admin::v1::FlowChoice;
@@ -32,8 +33,8 @@ pub(crate) enum FlowCommand {
     /// Let a paused flow go on, with the messages that have waited.
     #[command(after_help = "Example: tercet flow resume news/to-billing")]
     Resume(Selection),
-    /// Delete a paused subscription with the messages that wait in it, or a paused dead-letter policy, whose queue
-    /// keeps its messages.
+    /// Delete a paused subscription with the messages that wait in it, or a paused dead-letter
+    /// policy, whose queue keeps its messages.
     #[command(after_help = "Example: tercet flow delete news/unknown")]
     Delete {
         /// The flow, as `tercet flow list` shows it.
@@ -57,8 +58,8 @@ pub(crate) struct Selection {
 /// The option of each command that takes a permission away.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct FlowsOption {
-    /// What happens to the flows to a URL or to another team that were made with a permission that ends. If there are
-    /// any, the command lists them and needs this option. All other flows go on.
+    /// What happens to the flows to a URL or to another team that were made with a permission that
+    /// ends. If there are any, the command lists them and needs this option. All other flows go on.
     #[arg(long, value_enum)]
     flows: Option<Choice>,
 }

@@ -38,7 +38,8 @@ fn fault_of_example(program: &Command, example: &str) -> Option<String> {
     Some(format!("{example}: {error}"))
 }
 
-/// The arguments that a shell passes. A text in single quotes is one word, and a redirection is none.
+/// The arguments that a shell passes. A text in single quotes is one word, and a redirection is
+/// none.
 fn shell_words(line: &str) -> Vec<String> {
     let command = line.split(" > ").next().unwrap_or_default();
     let mut is_quoted = false;

@@ -96,7 +96,8 @@ impl HttpTarget {
         let mut all = HeaderMap::from_iter(headers);
         all.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("application/json"));
 
-        // A request on a connection that the server has just closed would count as a failure of the handler.
+        // A request on a connection that the server has just closed would count as a failure of the
+        // handler.
         let builder = tercet_http_client::builder(authorities).map_err(HttpError::setup)?;
         let builder = builder.pool_max_idle_per_host(0).default_headers(all);
         let client = builder.build().map_err(HttpError::setup)?;

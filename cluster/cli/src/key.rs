@@ -41,7 +41,8 @@ pub(crate) enum KeyCommand {
   tercet key create --name dashboard --expires 90d --grant '*=read'
   tercet key create --grant 'orders=send,receive' --out orders.key")]
     Create {
-        /// Write the id and the secret to this new file, which --key reads, instead of printing them.
+        /// Write the id and the secret to this new file, which --key reads, instead of printing
+        /// them.
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
         /// What the key pair is for.
@@ -50,10 +51,11 @@ pub(crate) enum KeyCommand {
         /// When it expires: a duration from now such as 90d, or an RFC 3339 time. Default: never.
         #[arg(long, value_name = "WHEN", value_parser = units::expiry_ms)]
         expires: Option<u64>,
-        /// Permissions: PATTERN=read,send,receive,subscribe,operate,manage. `orders*` matches a prefix, `*`
-        /// everything. `read` shows settings and counts, but no messages; every other permission
-        /// includes it. `subscribe` covers one's own subscriptions. `operate` pauses, limits and
-        /// redrives. `manage` includes both. Without any, the key can only read the status of nodes. Repeatable.
+        /// Permissions: PATTERN=read,send,receive,subscribe,operate,manage. `orders*` matches a
+        /// prefix, `*` everything. `read` shows settings and counts, but no messages; every other
+        /// permission includes it. `subscribe` covers one's own subscriptions. `operate` pauses,
+        /// limits and redrives. `manage` includes both. Without any, the key can only read the
+        /// status of nodes. Repeatable.
         #[arg(long = "grant", value_name = "GRANT")]
         grants: Vec<KeyGrant>,
     },
@@ -76,7 +78,8 @@ pub(crate) enum KeyCommand {
         #[arg(long, value_name = "WHEN", value_parser = units::expiry_ms, group = "change")]
         expires: Option<u64>,
     },
-    /// Create a new secret for a key pair, and print its id and that secret. Its id, its permissions and its expiry stay.
+    /// Create a new secret for a key pair, and print its id and that secret. Its id, its
+    /// permissions and its expiry stay.
     #[command(after_help = "Examples:
   tercet key rotate billing --overlap 1h
   tercet key rotate billing --leaked")]
@@ -87,15 +90,15 @@ pub(crate) enum KeyCommand {
         /// Time for which the old secret stays valid. Those of earlier rotations end no later.
         #[arg(long, default_value = "7d", value_name = "DURATION", value_parser = units::duration)]
         overlap: Duration,
-        /// A thief may have the old secret. End it at once, pause the key pair's flows to a URL or to another team, and
-        /// list the key pairs and roles that it has made.
+        /// A thief may have the old secret. End it at once, pause the key pair's flows to a URL or
+        /// to another team, and list the key pairs and roles that it has made.
         #[arg(long, conflicts_with = "overlap")]
         leaked: bool,
     },
     /// Encrypt new messages with a new data key, and finish a rotation of the cluster key.
     ///
-    /// To replace the cluster key, first append the new key to its file on each node, and restart the
-    /// nodes one by one. After this command they need only the new key. No client is affected.
+    /// To replace the cluster key, first append the new key to its file on each node, and restart
+    /// the nodes one by one. After this command they need only the new key. No client is affected.
     #[command(after_help = "Example: tercet key rotate-data")]
     RotateData,
     /// Change the permissions of a key pair for some patterns. The other permissions stay.
@@ -118,8 +121,9 @@ pub(crate) enum KeyCommand {
         id: String,
         #[command(flatten)]
         flows: FlowsOption,
-        /// A thief may have it. Also pause its flows to a URL or to another team, and list the key pairs and roles that
-        /// it has made. This works for role/NAME too, and by its id for one that is already deleted.
+        /// A thief may have it. Also pause its flows to a URL or to another team, and list the key
+        /// pairs and roles that it has made. This works for role/NAME too, and by its id for one
+        /// that is already deleted.
         #[arg(long, conflicts_with = "flows")]
         leaked: bool,
         #[command(flatten)]
@@ -246,7 +250,8 @@ pub(crate) async fn revoke(
     let mut exists = true;
     if is_leaked {
         check_is_not_own(&request.id)?;
-        // Revoke the secret first, even while a shard with flows is down. The thief may have deleted it already.
+        // Revoke the secret first, even while a shard with flows is down. The thief may have
+        // deleted it already.
         request.flows = FlowChoice::Keep.into();
         exists = !records_of(channel, &request.id).await.map_err(Error::status("key"))?.is_empty();
     }
@@ -325,7 +330,8 @@ async fn find_stored_id(channel: &Authorized, id_or_name: String) -> Result<Stri
     find_id(channel, id_or_name).await
 }
 
-/// As [`find_stored_id`], with a warning: a thief may have given the name of the stolen key pair to another one.
+/// As [`find_stored_id`], with a warning: a thief may have given the name of the stolen key pair to
+/// another one.
 async fn find_id_to_end(
     channel: &Authorized,
     id_or_name: String,
@@ -340,8 +346,8 @@ async fn find_id_to_end(
     Ok(id)
 }
 
-/// Creates a key pair. Returns the result for people and for scripts, which has the secret unless that
-/// is written to the new file `out`.
+/// Creates a key pair. Returns the result for people and for scripts, which has the secret unless
+/// that is written to the new file `out`.
 pub(crate) async fn create(
     channel: &Authorized,
     request: &CreateKeyRequest,

@@ -1,5 +1,5 @@
-//! The option `--leaked`. Once a secret is revoked, this pauses the flows through which a thief would still get
-//! messages, and shows what else the thief may have left behind.
+//! The option `--leaked`. Once a secret is revoked, this pauses the flows through which a thief
+//! would still get messages, and shows what else the thief may have left behind.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +15,9 @@ use crate::key::{self, LOCAL_ID, OPERATOR_ID};
 use crate::limits::RUNNING_CALLS_TIME;
 use crate::output::{Output, Record, note};
 
-/// Pauses the outbound flows of `id`, and lists what it has made. It reports on standard error, because standard
-/// output may have a new secret. Fails if some flows may still run, or a list cannot be read.
+/// Pauses the outbound flows of `id`, and lists what it has made. It reports on standard error,
+/// because standard output may have a new secret. Fails if some flows may still run, or a list
+/// cannot be read.
 pub(crate) async fn contain(channel: &Authorized, id: &str) -> Result<(), Error> {
     let pause = ChangeFlowsRequest {
         creator: id.to_owned(),
@@ -115,7 +116,8 @@ fn has_deleted_maker(keys: &[Key], key: &Key) -> bool {
         || key.changed_by.iter().any(|editor| is_gone(keys, editor, u64::MAX))
 }
 
-/// Whether whoever was `creator` at that time has been deleted since. The name of a role can be used again.
+/// Whether whoever was `creator` at that time has been deleted since. The name of a role can be
+/// used again.
 fn is_gone(keys: &[Key], creator: &str, time_ms: u64) -> bool {
     let is_stored = !["", OPERATOR_ID, LOCAL_ID].contains(&creator);
     is_stored && !keys.iter().any(|key| key.id == creator && key.created_ms <= time_ms)

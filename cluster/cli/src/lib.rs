@@ -1,5 +1,6 @@
 //! The operator's commands of `tercet`. `tercet-bench` and the commands of the payment server use
-//! its connections, local clusters and output too. The modules, by the commands that they implement:
+//! its connections, local clusters and output too. The modules, by the commands that they
+//! implement:
 //!
 //! ```text
 //!  args ──> queue, topic, schedule           queues, topics, subscriptions, schedules
@@ -77,9 +78,11 @@ const USAGE_EXIT_CODE: u8 = 2;
 /// The exit code for an error. Code 1 is a negative result.
 const ERROR_EXIT_CODE: u8 = 3;
 
-/// Runs a command of [`command_line`]. `shard_reader` comes from the server, which has the state machine.
+/// Runs a command of [`command_line`]. `shard_reader` comes from the server, which has the state
+/// machine.
 ///
-/// Fails only if `matches` is not of that command line. The errors of a command are printed, and become its exit code.
+/// Fails only if `matches` is not of that command line. The errors of a command are printed, and
+/// become its exit code.
 pub fn run(
     matches: &clap::ArgMatches,
     shard_reader: &'static dyn tercet_backup::ShardReader,

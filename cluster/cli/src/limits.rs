@@ -37,12 +37,13 @@ pub(crate) const LOG_TAIL_LINES: usize = 15;
 /// Bytes at the end of a log that are searched for these lines.
 pub(crate) const LOG_TAIL_BYTES: u64 = 16 * 1024;
 
-/// A node that does not respond within this time is shown as down. It includes a new connection, with TLS and one lost packet.
+/// A node that does not respond within this time is shown as down. It includes a new connection,
+/// with TLS and one lost packet.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A command acts as if a node were down only after it has been silent for this long.
 pub const DOWN_AFTER: Duration = Duration::from_secs(10);
-/// The balancer of a local cluster ends the connections to a node that does not answer for this long.
-/// It is shorter than the timeout of a TLS handshake, whose failure would count as an answer.
+/// The balancer of a local cluster ends the connections to a node that does not answer for this
+/// long. It is shorter than the timeout of a TLS handshake, whose failure would count as an answer.
 pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time until an app node has stored its degradation settings.
 pub const DEGRADE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -71,7 +72,8 @@ pub(crate) const CONCURRENT_READS: usize = 16;
 pub(crate) const COUNTS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of messages in one send, receive or change by ids.
 pub(crate) const MAX_MESSAGES_PER_CALL: usize = tercet_proto::limits::MAX_MESSAGES_PER_CALL;
-/// With `--lines`, a batch is sent as soon as its bodies have this size. A call may have four times as much.
+/// With `--lines`, a batch is sent as soon as its bodies have this size. A call may have four times
+/// as much.
 pub(crate) const FULL_SEND_BYTES: usize = tercet_proto::limits::MAX_BODY_BYTES_PER_CALL / 4;
 /// A table shows at most this many characters of a message body.
 pub(crate) const BODY_CHARS_SHOWN: usize = 120;

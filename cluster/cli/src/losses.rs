@@ -1,4 +1,5 @@
-//! Finds the messages that a change of settings would delete. Each command asks before it makes such a change.
+//! Finds the messages that a change of settings would delete. Each command asks before it makes
+//! such a change.
 
 use tercet_client::{Client, QueueAttributes, SetQueueAttributesRequest};
 
@@ -6,7 +7,8 @@ use crate::error::Error;
 use crate::output::{Confirmation, note};
 use crate::topic::all_subscriptions;
 
-/// Asks for confirmation if there are losses, which are sentences from this module. With `--yes` it only prints them.
+/// Asks for confirmation if there are losses, which are sentences from this module. With `--yes` it
+/// only prints them.
 pub(crate) fn confirm(confirmation: Confirmation, losses: &[String]) -> Result<(), Error> {
     if losses.is_empty() {
         return Ok(());

@@ -1,4 +1,5 @@
-//! Lets every argument that names a queue or a topic take its URL or ARN too, as the AWS SDKs print them.
+//! Lets every argument that names a queue or a topic take its URL or ARN too, as the AWS SDKs print
+//! them.
 
 use clap::{Arg, Command};
 
@@ -11,7 +12,8 @@ struct WrongService {
     service: &'static str,
 }
 
-/// The ids of the arguments that name a queue or a topic. Others do so if their value is called `QUEUE`.
+/// The ids of the arguments that name a queue or a topic. Others do so if their value is called
+/// `QUEUE`.
 const NAME_ARGUMENTS: [&str; 2] = ["queue", "topic"];
 
 /// Changes all such arguments of `command` and of its subcommands.
@@ -53,7 +55,8 @@ pub(crate) fn without_port(address: &str) -> &str {
     }
 }
 
-/// The name in a queue's URL, or in the ARN of a queue or topic. Any other text is returned as it is.
+/// The name in a queue's URL, or in the ARN of a queue or topic. Any other text is returned as it
+/// is.
 fn name_in(text: &str) -> &str {
     if let Some(rest) = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")) {
         let host_and_path = rest.trim_end_matches('/');
@@ -70,7 +73,8 @@ fn name_in(text: &str) -> &str {
     }
 }
 
-/// The message group and the tenant that a `MessageGroupId` stands for in this queue. One of them is empty.
+/// The message group and the tenant that a `MessageGroupId` stands for in this queue. One of them
+/// is empty.
 pub(crate) fn group_or_tenant(queue: &str, id: String) -> (String, String) {
     if queue.ends_with(".fifo") { (id, String::new()) } else { (String::new(), id) }
 }

@@ -2,8 +2,8 @@
 //!
 //! A command describes its result once, as [`Record`]s, and this module prints them as a table, as
 //! a detailed view or as JSON. Each field has a name that ends with its unit (`oldest_ms`), a JSON
-//! value for scripts and a text for people. Ids and receipts are strings in JSON, because JavaScript
-//! rounds numbers above 2^53.
+//! value for scripts and a text for people. Ids and receipts are strings in JSON, because
+//! JavaScript rounds numbers above 2^53.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, ErrorKind, IsTerminal as _, Write as _, stderr, stdin};

@@ -1,4 +1,5 @@
-//! The problems in `tercet cluster status`: what needs attention, as the console and the alerts have it.
+//! The problems in `tercet cluster status`: what needs attention, as the console and the alerts
+//! have it.
 
 use tercet_admin::problem_list::{self, CRITICAL, ProblemKind};
 use tercet_proto::admin::v1::{ListProblemsReply, ListProblemsRequest, Problem};
@@ -11,8 +12,9 @@ use crate::status::ClusterView;
 use crate::target::CommonOptions;
 use crate::{admin, safeguard, settings};
 
-/// All problems, sorted by urgency. The command checks the health of the nodes itself, because none may respond, and
-/// the queue server knows nothing of the payment server. A queue node supplies the other problems.
+/// All problems, sorted by urgency. The command checks the health of the nodes itself, because none
+/// may respond, and the queue server knows nothing of the payment server. A queue node supplies the
+/// other problems.
 pub(crate) async fn fetch(options: &CommonOptions, view: &ClusterView) -> Vec<Problem> {
     let mut problems = problem_list::of_cluster(&view.health);
 
@@ -80,7 +82,8 @@ fn warning(reason: String) -> Problem {
     Problem { reason, ..ProblemKind::ClusterWarning.problem() }
 }
 
-/// Asks a responding queue node for its list. The node with the fewest replicas that are cut off knows most.
+/// Asks a responding queue node for its list. The node with the fewest replicas that are cut off
+/// knows most.
 async fn ask_queue_node(view: &ClusterView, ungrouped: bool) -> Result<ListProblemsReply, Error> {
     let nodes = view.nodes.iter().filter(|it| NodeEntry::kind_of(&it.node) == NodeKind::Queue);
     let responding = nodes.filter_map(|node| {

@@ -55,8 +55,8 @@ pub(crate) struct LimitOptions {
     /// Maximum number of messages sent or published in a second, or `none`.
     #[arg(long, value_name = "N", value_parser = parse_count)]
     sends_per_second: Option<Limit>,
-    /// Where its topics may push: hosts, *.DOMAIN and networks, also private ones, separated by commas;
-    /// `nowhere`; or `anywhere` that the nodes allow.
+    /// Where its topics may push: hosts, *.DOMAIN and networks, also private ones, separated by
+    /// commas; `nowhere`; or `anywhere` that the nodes allow.
     #[arg(long, value_name = "LIST")]
     push_to: Option<String>,
 }

@@ -1,5 +1,6 @@
-//! `tercet cluster release`: activates a cluster that was restored from a backup. Until then, its expiry and its flows
-//! are suspended. The command and its output call a suspended cluster *held*, and an activated one *released*.
+//! `tercet cluster release`: activates a cluster that was restored from a backup. Until then, its
+//! expiry and its flows are suspended. The command and its output call a suspended cluster *held*,
+//! and an activated one *released*.
 
 use tercet_proto::admin::v1::ReleaseShardRequest;
 use tercet_proto::outcome::{Outcome, outcome_of};
@@ -129,8 +130,8 @@ async fn suspended_shards_of(nodes: &[NodeEntry]) -> Result<Vec<SuspendedShard>,
     Ok(suspended)
 }
 
-/// Returns what waits in the shard. The call is idempotent, so it is retried while the new cluster still elects its
-/// leaders.
+/// Returns what waits in the shard. The call is idempotent, so it is retried while the new cluster
+/// still elects its leaders.
 async fn activate_shard(suspended: &SuspendedShard, dry_run: bool) -> Result<Vec<String>, Error> {
     let shard = suspended.shard;
     let request = ReleaseShardRequest { shard, dry_run };

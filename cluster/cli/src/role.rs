@@ -1,5 +1,5 @@
-//! `tercet role`: roles, by which programs and people get short-lived credentials for a token of OpenID Connect.
-//! The server stores a role as a key pair with the id `role/NAME`.
+//! `tercet role`: roles, by which programs and people get short-lived credentials for a token of
+//! OpenID Connect. The server stores a role as a key pair with the id `role/NAME`.
 
 use std::time::Duration;
 
@@ -72,14 +72,14 @@ pub(crate) enum RoleCommand {
     },
     /// End all sessions of a role. Running programs with an SDK of AWS must be restarted then.
     ///
-    /// Such an SDK renews its session by the clock, and never after an error. Whoever has a valid token can begin
-    /// a new session.
+    /// Such an SDK renews its session by the clock, and never after an error. Whoever has a valid
+    /// token can begin a new session.
     #[command(after_help = "Example: tercet role end-sessions orders")]
     EndSessions {
         /// Name of the role.
         name: String,
-        /// A thief may have a session. Also pause the role's flows to a URL or to another team, and list the key pairs and
-        /// roles that it has made.
+        /// A thief may have a session. Also pause the role's flows to a URL or to another team, and
+        /// list the key pairs and roles that it has made.
         #[arg(long)]
         leaked: bool,
         #[command(flatten)]

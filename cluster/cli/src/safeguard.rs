@@ -1,6 +1,7 @@
-//! Keeps a command from acting on the wrong cluster. `target` selects the cluster, and refuses to guess.
-//! Here a command that changes something says which cluster that is, and is refused if a protected
-//! context was not named on its command line. The commands that it suggests act on the same cluster.
+//! Keeps a command from acting on the wrong cluster. `target` selects the cluster, and refuses to
+//! guess. Here a command that changes something says which cluster that is, and is refused if a
+//! protected context was not named on its command line. The commands that it suggests act on the
+//! same cluster.
 
 use std::sync::{Mutex, OnceLock, PoisonError};
 
@@ -133,8 +134,8 @@ pub(crate) fn with_cluster_in_hints(text: &str) -> String {
     add_flags(text, FLAGS_OF_HINTS.get().map_or("", String::as_str))
 }
 
-/// Adds flags to each command of `tercet` that begins the text, or follows a colon or a backtick. They
-/// follow the program's name, because it is not known where a command ends.
+/// Adds flags to each command of `tercet` that begins the text, or follows a colon or a backtick.
+/// They follow the program's name, because it is not known where a command ends.
 pub(crate) fn add_flags(text: &str, flags: &str) -> String {
     let mut parts = text.split("tercet ");
     let mut result = parts.next().unwrap_or_default().to_owned();

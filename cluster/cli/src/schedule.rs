@@ -16,8 +16,8 @@ use crate::units::format_time_ms;
 /// Commands of `tercet schedule`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ScheduleCommand {
-    /// Send a message to a queue at the times of a cron expression, or at an interval. It replaces a
-    /// schedule with the same name.
+    /// Send a message to a queue at the times of a cron expression, or at an interval. It replaces
+    /// a schedule with the same name.
     #[command(after_help = "Examples:
   tercet schedule create jobs cleanup --cron @hourly --body cleanup
   tercet schedule create jobs poll --every 90m --body poll
@@ -27,8 +27,8 @@ pub(crate) enum ScheduleCommand {
         queue: String,
         /// Name of the schedule.
         name: String,
-        /// Minute, hour, day, month and weekday; six fields begin with the second. Or a name such as
-        /// @daily.
+        /// Minute, hour, day, month and weekday; six fields begin with the second. Or a name such
+        /// as @daily.
         #[arg(long, value_name = "EXPRESSION", required_unless_present = "every")]
         cron: Option<String>,
         /// The time between two messages, from now on. It is short for --cron '@every DURATION'.
@@ -54,8 +54,8 @@ pub(crate) enum ScheduleCommand {
         /// Name of the queue [default: all queues].
         queue: Option<String>,
     },
-    /// Send the message of a schedule now, even if it is paused. Its due times stay. Exits with 1 if
-    /// its unique key is taken.
+    /// Send the message of a schedule now, even if it is paused. Its due times stay. Exits with 1
+    /// if its unique key is taken.
     #[command(after_help = "Example: tercet schedule run jobs cleanup")]
     Run(ScheduleName),
     /// Make a schedule skip its due times. A deployment does not undo it.

@@ -58,8 +58,8 @@ pub(crate) async fn show(options: &CommonOptions) -> Result<bool, Error> {
     Ok(is_complete)
 }
 
-/// The settings that differ between the nodes at these addresses, although they should not. A node that does not tell
-/// its settings is left out.
+/// The settings that differ between the nodes at these addresses, although they should not. A node
+/// that does not tell its settings is left out.
 pub(crate) async fn differing(addresses: Vec<&String>) -> Vec<String> {
     let answers = join_all(addresses.into_iter().map(|address| fetch(address))).await;
     let all: Vec<Settings> = answers.into_iter().flatten().collect();

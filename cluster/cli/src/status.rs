@@ -236,8 +236,8 @@ impl ClusterView {
             .collect()
     }
 
-    /// One record for each queue, the fullest first. If an earlier view is given, the records include the rates since
-    /// then.
+    /// One record for each queue, the fullest first. If an earlier view is given, the records
+    /// include the rates since then.
     pub(crate) fn queue_records(&self, before: Option<&Self>) -> Vec<Record> {
         let mut queues: Vec<&QueueOverview> = self.queues.values().collect();
         queues.sort_by_key(|queue| Reverse(queue.visible + queue.leased));
@@ -500,7 +500,8 @@ fn led_term(views: &[NodeView], node: &str, shard: u32) -> u64 {
     }
 }
 
-/// The increase of a counter per second. It is 0 if the counter has begun again, as after a restart.
+/// The increase of a counter per second. It is 0 if the counter has begun again, as after a
+/// restart.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,

@@ -8,7 +8,8 @@
 //!  4. the local cluster in ./tercet-local, if there is one
 //!  5. `tercet dev` on its default port
 //! ```
-//! The command never guesses between a context and a local server: 3 is refused if 4 or 5 exists too.
+//! The command never guesses between a context and a local server: 3 is refused if 4 or 5 exists
+//! too.
 //!
 //! One node of a remote cluster is enough: the others are discovered through it.
 
@@ -38,8 +39,8 @@ use crate::local;
 use crate::output::{Output, remember_host};
 use crate::safeguard;
 
-/// The current context when the command began. `tercet context use` in another terminal must not send
-/// the later steps of a long command to another cluster.
+/// The current context when the command began. `tercet context use` in another terminal must not
+/// send the later steps of a long command to another cluster.
 static CURRENT_CONTEXT: OnceLock<Option<String>> = OnceLock::new();
 
 /// Options of every command.
@@ -167,8 +168,8 @@ impl ClusterOptions {
         self.location(from_environment, current, has_local_cluster)
     }
 
-    /// Selects the cluster, so that prompts can name it. Fails if it is not clear which one is meant,
-    /// or if it is protected against this command.
+    /// Selects the cluster, so that prompts can name it. Fails if it is not clear which one is
+    /// meant, or if it is protected against this command.
     pub(crate) async fn select(&self) -> Result<Location, Error> {
         let contexts = Contexts::read()?;
         let location = self.resolve(&contexts)?;
@@ -198,7 +199,8 @@ impl ClusterOptions {
             safeguard::check_implied_protected_context(name)?;
         }
 
-        // Without flags, a suggested command would select the default cluster, which may be another one.
+        // Without flags, a suggested command would select the default cluster, which may be another
+        // one.
         if Self::default().resolve(&contexts).is_ok_and(|it| it != Location::Dev) {
             safeguard::set_flags_of_hints(self.flags());
         }
@@ -455,8 +457,9 @@ async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
     Ok(cluster)
 }
 
-/// Whether the queue nodes or the payment nodes among `servers` may all have missed a poll. One node of a kind reports
-/// the others, so a command need not wait for those. The kind of a silent server is known only by its port.
+/// Whether the queue nodes or the payment nodes among `servers` may all have missed a poll. One
+/// node of a kind reports the others, so a command need not wait for those. The kind of a silent
+/// server is known only by its port.
 fn has_silent_kind(servers: &[String], replies: &[Result<StatusReply, StatusError>]) -> bool {
     let mut known_ports = BTreeSet::new();
     for (server, reply) in servers.iter().zip(replies) {

@@ -25,9 +25,11 @@ const MAX_DIFFERENCE_MS: u64 = 120_000;
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Makes the queue nodes or the app nodes accept their system clocks. Each kind has a cluster time of its own.
+/// Makes the queue nodes or the app nodes accept their system clocks. Each kind has a cluster time
+/// of its own.
 ///
-/// Fails if no such node responds, or if their clocks differ from this machine's and `is_forced` is false.
+/// Fails if no such node responds, or if their clocks differ from this machine's and `is_forced` is
+/// false.
 pub(crate) async fn accept_time(
     options: &CommonOptions,
     is_app: bool,

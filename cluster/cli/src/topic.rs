@@ -322,8 +322,8 @@ pub(crate) enum SubscriptionCommand {
         #[command(flatten)]
         confirmation: Confirmation,
     },
-    /// Delete a subscription. It still delivers its waiting messages, unless that fails for a minute. A
-    /// paused one keeps them, until `tercet flow resume` or `tercet flow delete`.
+    /// Delete a subscription. It still delivers its waiting messages, unless that fails for a
+    /// minute. A paused one keeps them, until `tercet flow resume` or `tercet flow delete`.
     #[command(after_help = "Example: tercet subscription delete news sport")]
     Delete {
         /// Name of the topic.
@@ -366,7 +366,8 @@ pub(crate) struct DeliveryOptions {
 /// The options of a subscription that SNS has, too.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct SnsOptions {
-    /// What the subscriber gets. By default a URL gets the notification of SNS, and a queue gets the body.
+    /// What the subscriber gets. By default a URL gets the notification of SNS, and a queue gets
+    /// the body.
     #[arg(long, value_enum)]
     format: Option<Format>,
     /// Filter policy of SNS that messages must match; an empty one removes it.
@@ -492,7 +493,8 @@ pub(crate) async fn run_subscription(
     Ok(true)
 }
 
-/// A further line that says what becomes of the waiting messages of a deleted subscription. Empty if none wait.
+/// A further line that says what becomes of the waiting messages of a deleted subscription. Empty
+/// if none wait.
 fn describe_waiting_messages(subscription: &GetSubscriptionReply) -> String {
     let waiting = subscription.waiting;
     if waiting == 0 {

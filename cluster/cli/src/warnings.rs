@@ -32,9 +32,9 @@ pub(crate) fn warnings(views: &[NodeView]) -> Vec<Finding> {
     warnings
 }
 
-/// The warnings about nodes that are down and will be replaced automatically. The node that has `reported`
-/// them may be out of date, so only those about nodes that are still in the cluster and down are kept.
-/// A shard without a majority cannot replace a node.
+/// The warnings about nodes that are down and will be replaced automatically. The node that has
+/// `reported` them may be out of date, so only those about nodes that are still in the cluster and
+/// down are kept. A shard without a majority cannot replace a node.
 fn pending_replacements(reported: &[PendingReplacement], views: &[NodeView]) -> Vec<Finding> {
     let views = views.iter().filter(|view| NodeEntry::kind_of(&view.node) == NodeKind::Queue);
     if reported.is_empty() || admin::missing_majority(views.clone()).is_some() {

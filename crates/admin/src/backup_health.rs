@@ -49,7 +49,8 @@ impl BackupHealth {
         self.status.interval_ms.saturating_mul(MISSED_INTERVALS).saturating_add(GRACE_MS)
     }
 
-    /// The warnings contain no figure that keeps changing, because they are also labels of a metric.
+    /// The warnings contain no figure that keeps changing, because they are also labels of a
+    /// metric.
     pub(crate) fn warnings(&self) -> Vec<Finding> {
         const SEE_RUNBOOK: &str = "see docs/runbooks/backups.md";
 

@@ -1,4 +1,5 @@
-//! One reason or warning of a cluster's health. People read it as a line, and programs read its fields.
+//! One reason or warning of a cluster's health. People read it as a line, and programs read its
+//! fields.
 
 use std::fmt;
 
@@ -11,7 +12,8 @@ pub struct Finding {
     pub reason: String,
     /// The next step, without a capital letter or a period. It may be empty.
     pub advice: String,
-    /// The command that the advice leads up to, if an operator can run it as it is. It may be empty.
+    /// The command that the advice leads up to, if an operator can run it as it is. It may be
+    /// empty.
     pub command: String,
 }
 

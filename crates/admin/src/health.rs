@@ -43,7 +43,8 @@ pub const UNREACHABLE: &str = "cannot be reached";
 #[error("{UNREACHABLE}")]
 pub struct Unreachable;
 
-/// A node's name, and its status or the reason why that could not be read. The reason is only displayed.
+/// A node's name, and its status or the reason why that could not be read. The reason is only
+/// displayed.
 pub type NodeState<'a, E> = (&'a str, &'a Result<StatusReply, E>);
 
 /// The name and the status of a node that responds, and belongs to this cluster.
@@ -291,7 +292,8 @@ impl ServerCheck<'_> {
         }
     }
 
-    /// Checks the directory's capacity, the links and clocks, the limits, and whether a restore is complete.
+    /// Checks the directory's capacity, the links and clocks, the limits, and whether a restore is
+    /// complete.
     fn check_cluster(&mut self, responding: &[RespondingNode]) {
         let kind = self.kind;
         if statuses_of(responding).any(|status| status.directory_full) {
@@ -363,7 +365,8 @@ impl ServerCheck<'_> {
         }
     }
 
-    /// Checks that each set has a node that serves it, and that each shard survives the loss of a zone.
+    /// Checks that each set has a node that serves it, and that each shard survives the loss of a
+    /// zone.
     fn check_placement(&mut self, responding: &[RespondingNode]) {
         let placement = Placement::from_statuses(statuses_of(responding));
         let nodes = responding.iter().map(|(node, _)| *node).collect();
@@ -379,7 +382,8 @@ impl ServerCheck<'_> {
         }
     }
 
-    /// Checks one shard and its replicas. `recover` is the command for the case that its majority is lost.
+    /// Checks one shard and its replicas. `recover` is the command for the case that its majority
+    /// is lost.
     fn check_shard(&mut self, shard: u32, responding: &[RespondingNode], recover: Option<&str>) {
         let name = shard_name(self.kind, shard, is_app(statuses_of(responding)));
         let subject = format!("{name}: ");
@@ -409,7 +413,8 @@ impl ServerCheck<'_> {
 
         for &(node, replica) in members {
             let Some(replica) = replica else { continue };
-            // A sick disk is reported already, and explains why a replica does not keep up with the leader.
+            // A sick disk is reported already, and explains why a replica does not keep up with the
+            // leader.
             let compared_with = if has_sick_disk(node, responding) { None } else { leader };
             for problem in replica_problems(node, replica, compared_with) {
                 self.add(&format!("{name}: node {node} "), problem);
@@ -437,7 +442,8 @@ impl ServerCheck<'_> {
         }
     }
 
-    /// Checks what a leader reports of its shard. `shard` is its name in the reasons, such as "queue shard 1".
+    /// Checks what a leader reports of its shard. `shard` is its name in the reasons, such as
+    /// "queue shard 1".
     fn check_leader(&mut self, shard: &str, leader: &ShardStatus, responding: &[RespondingNode]) {
         let subject = format!("{shard}: ");
         let is_app = is_app(statuses_of(responding));
@@ -535,7 +541,8 @@ pub fn is_ledger_shard(shard: u32) -> bool {
     shard % 2 == 1
 }
 
-/// The operator of the payment server thinks in sets. Each has a ledger shard and then a packet shard.
+/// The operator of the payment server thinks in sets. Each has a ledger shard and then a packet
+/// shard.
 fn shard_name(kind: &str, shard: u32, is_app: bool) -> String {
     if !is_app || shard == 0 {
         return format!("{kind}shard {shard}");
@@ -545,7 +552,8 @@ fn shard_name(kind: &str, shard: u32, is_app: bool) -> String {
     format!("{kind}shard {shard} ({content} of set {})", (shard - 1) / 2)
 }
 
-/// The id that most nodes report, and among equally common ones the highest. It is 0 if none has one.
+/// The id that most nodes report, and among equally common ones the highest. It is 0 if none has
+/// one.
 fn most_common_cluster_id<E>(nodes: &[NodeState<E>]) -> u64 {
     let statuses = nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
     let ids = statuses.map(|status| status.cluster_id).filter(|id| *id != 0);

@@ -1,4 +1,5 @@
-//! The hosts of the nodes. A node has a number, which a replacement changes. People know it by its host.
+//! The hosts of the nodes. A node has a number, which a replacement changes. People know it by its
+//! host.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,7 +12,8 @@ pub fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// The hosts by the names of their nodes. Nodes on loopback have none, because it would not tell them apart.
+/// The hosts by the names of their nodes. Nodes on loopback have none, because it would not tell
+/// them apart.
 #[derive(Clone, Debug, Default)]
 pub struct NodeHosts(BTreeMap<String, String>);
 

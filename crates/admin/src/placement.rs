@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Both the command line and the automatic replacement of nodes use it. A plan depends only on the
-//! current members, so an interrupted operation is resumed by planning again. Where that is possible,
-//! a plan gives no zone a majority of a shard's voters.
+//! current members, so an interrupted operation is resumed by planning again. Where that is
+//! possible, a plan gives no zone a majority of a shard's voters.
 //!
 //! Invariant: a move adds the new replica before it removes the old one.
 
@@ -140,7 +140,8 @@ impl Placement {
             placement.zones.insert(status.node.clone(), status.zone.clone());
 
             for shard in status.shards.iter().filter(|shard| shard.role() == Role::Leader) {
-                // If two replicas report that they lead, the one with the earlier term is out of date.
+                // If two replicas report that they lead, the one with the earlier term is out of
+                // date.
                 if leaders.get(&shard.shard).is_none_or(|other| other.term < shard.term) {
                     leaders.insert(shard.shard, shard);
                 }
@@ -184,7 +185,8 @@ impl Placement {
         majority_zone(&zones).map(str::to_owned)
     }
 
-    /// For each shard that would not survive the loss of a zone, a warning that begins with "shard".
+    /// For each shard that would not survive the loss of a zone, a warning that begins with
+    /// "shard".
     #[must_use]
     pub fn zone_warnings(&self) -> Vec<Finding> {
         let mut warnings = Vec::new();
@@ -225,7 +227,8 @@ impl Placement {
             && self.crowding(members, add.as_deref(), remove.as_deref()) > 0
     }
 
-    /// The first shard that `plan` leaves with a majority in one zone although it had none, and that zone.
+    /// The first shard that `plan` leaves with a majority in one zone although it had none, and
+    /// that zone.
     #[must_use]
     pub fn zone_broken_by(&self, plan: &[ReplicaMove]) -> Option<(u32, String)> {
         let mut after = self.clone();
@@ -335,7 +338,8 @@ impl Placement {
     }
 
     /// Orders the moves of a unit so that its shards take turns. A node serves a unit only if it
-    /// votes in all its shards, so if one shard were moved completely first, no node might serve it.
+    /// votes in all its shards, so if one shard were moved completely first, no node might serve
+    /// it.
     fn interleave(&self, plan: Vec<ReplicaMove>) -> Vec<ReplicaMove> {
         let mut later_moves: BTreeMap<u32, usize> = BTreeMap::new();
         let mut ordered = BTreeMap::new();
@@ -378,7 +382,8 @@ impl Placement {
 
     /// The moves that balance the replicas over `nodes` and their zones, and give each shard
     /// `replicas` replicas. If `replicas` is `None`, each shard keeps its number of voters, rounded
-    /// down to an odd number and at least [`REPLICAS`]. Voters on nodes outside `nodes` are not moved.
+    /// down to an odd number and at least [`REPLICAS`]. Voters on nodes outside `nodes` are not
+    /// moved.
     #[must_use]
     pub fn rebalance(&self, nodes: &BTreeSet<String>, replicas: Option<usize>) -> Vec<ReplicaMove> {
         self.plan_units(
@@ -402,7 +407,8 @@ impl Placement {
         )
     }
 
-    /// The moves that give each shard with fewer than [`REPLICAS`] voters more of them, among `nodes`.
+    /// The moves that give each shard with fewer than [`REPLICAS`] voters more of them, among
+    /// `nodes`.
     #[must_use]
     pub fn regrow(&self, nodes: &BTreeSet<String>) -> Vec<ReplicaMove> {
         self.plan_units(
@@ -435,8 +441,8 @@ impl Placement {
         if is_better { smaller_plan } else { plan }
     }
 
-    /// Changes the voters of the directory, so that it outlives the machines of any one of `units`. The
-    /// plan is empty if that is the case, or cannot be reached with `nodes` and their zones.
+    /// Changes the voters of the directory, so that it outlives the machines of any one of `units`.
+    /// The plan is empty if that is the case, or cannot be reached with `nodes` and their zones.
     #[must_use]
     pub fn spread_over_units(mut self, units: &Self, nodes: &BTreeSet<String>) -> Vec<ReplicaMove> {
         let mut plan = Vec::new();
@@ -488,7 +494,8 @@ impl Placement {
         None
     }
 
-    /// Plans the moves that give a shard `replicas` voters, or else its target number, as far as `nodes` allow.
+    /// Plans the moves that give a shard `replicas` voters, or else its target number, as far as
+    /// `nodes` allow.
     fn resize(
         &mut self,
         shard: u32,
@@ -563,8 +570,8 @@ impl Placement {
                     continue;
                 }
 
-                // The most loaded node comes first. Then a follower is preferred, because a change of leader pauses
-                // the shard, and then a shard that has a learner on `to`.
+                // The most loaded node comes first. Then a follower is preferred, because a change
+                // of leader pauses the shard, and then a shard that has a learner on `to`.
                 let is_leader = members.leader == *from;
                 let cost = (Reverse(from_load), is_leader, !members.learners.contains(to));
                 candidates.push((cost, *shard, from));
@@ -610,7 +617,8 @@ fn moves_to(shard: u32, members: &ShardMembers, voters: &BTreeSet<String>) -> Ve
     let mut added = voters.difference(&members.voters).cloned();
     let mut removed =
         members.voters.difference(voters).chain(members.learners.difference(voters)).cloned();
-    // An interrupted move may have left a voter too many. It is removed before the next one is added.
+    // An interrupted move may have left a voter too many. It is removed before the next one is
+    // added.
     let surplus = members.voters.len().saturating_sub(voters.len());
 
     let mut moves = Vec::new();

@@ -8,7 +8,8 @@ use crate::health::{ExpiringCertificate, HealthReport};
 
 /// From this many days before its end, a certificate is a critical problem.
 const CRITICAL_CERTIFICATE_DAYS: u64 = 7;
-/// If more queues or topics have one kind of problem, they become one entry, which names this many of them.
+/// If more queues or topics have one kind of problem, they become one entry, which names this many
+/// of them.
 const MAX_UNGROUPED: usize = 5;
 
 /// The severity if service or messages are lost, or will be soon.
@@ -135,8 +136,8 @@ impl ProblemKind {
     }
 }
 
-/// Puts the cluster's problems before those of queues and topics, and in both parts the most urgent first.
-/// A kind that only a newer node knows comes last.
+/// Puts the cluster's problems before those of queues and topics, and in both parts the most urgent
+/// first. A kind that only a newer node knows comes last.
 pub fn sort(problems: &mut [Problem]) {
     problems.sort_by_cached_key(|problem| {
         let rank = ProblemKind::ALL.iter().position(|kind| kind.matches(problem));
@@ -179,7 +180,8 @@ fn summarize(first: &Problem, all: &[Problem]) -> Problem {
     }
 }
 
-/// Quotes a text as one word for a shell. Any sender chooses the name of a tenant, and an operator pastes it.
+/// Quotes a text as one word for a shell. Any sender chooses the name of a tenant, and an operator
+/// pastes it.
 #[must_use]
 pub fn quoted(text: &str) -> String {
     let is_plain =

@@ -1,7 +1,8 @@
 //! Whether clients reach the cluster, from the probes of all nodes.
 //!
-//! A firewall may keep the nodes from an address that serves its clients well. So a failure is critical only if the
-//! address once worked, and now fails from all nodes. It is no part of the health, so it blocks no upgrade.
+//! A firewall may keep the nodes from an address that serves its clients well. So a failure is
+//! critical only if the address once worked, and now fails from all nodes. It is no part of the
+//! health, so it blocks no upgrade.
 
 use std::collections::BTreeMap;
 

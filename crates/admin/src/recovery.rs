@@ -26,8 +26,8 @@ pub struct Survivor {
     pub time_ms: u64,
 }
 
-/// The shards that cannot elect a leader without the `lost` nodes, the directory first. `statuses` must be those
-/// of all other nodes of one kind of server.
+/// The shards that cannot elect a leader without the `lost` nodes, the directory first. `statuses`
+/// must be those of all other nodes of one kind of server.
 #[must_use]
 pub fn find_losses(statuses: &[&StatusReply], lost: &BTreeSet<String>) -> Vec<ShardLoss> {
     let shards = known_shards(statuses.iter().copied());
@@ -72,7 +72,8 @@ pub struct MissingMajority {
 }
 
 impl MissingMajority {
-    /// Looks at all nodes of one kind of server. Returns `None` if no shard needs the nodes that are down.
+    /// Looks at all nodes of one kind of server. Returns `None` if no shard needs the nodes that
+    /// are down.
     #[must_use]
     pub fn find<E>(nodes: &[NodeState<E>]) -> Option<Self> {
         let statuses: Vec<_> =

@@ -146,8 +146,8 @@ impl ShardHashes {
             && !self.replicas.values().any(|outcome| matches!(outcome, ReplicaHash::NotCompared(_)))
     }
 
-    /// Whether another attempt is pointless. A shard with a mismatch is not compared again: a later attempt
-    /// might not reach the diverged replica, and would then hide the mismatch.
+    /// Whether another attempt is pointless. A shard with a mismatch is not compared again: a later
+    /// attempt might not reach the diverged replica, and would then hide the mismatch.
     fn is_final(&self) -> bool {
         self.is_complete() || self.difference().is_some()
     }

@@ -1,5 +1,5 @@
-//! The settings of a bucket, from the `AWS_` variables. They are checked here, because `object_store`
-//! panics at its first request if one of them does not fit into a URL or a header.
+//! The settings of a bucket, from the `AWS_` variables. They are checked here, because
+//! `object_store` panics at its first request if one of them does not fit into a URL or a header.
 
 use http::Uri;
 use object_store::aws::AmazonS3Builder;

@@ -92,7 +92,8 @@ async fn attempt(
     let awaits_operator = survey.awaits_operator();
     let key = survey.common_key(keys)?;
 
-    // A suspended cluster may be a rehearsal of a restore, which must leave the real cluster's target alone.
+    // A suspended cluster may be a rehearsal of a restore, which must leave the real cluster's
+    // target alone.
     if awaits_operator {
         options.takes_over = false;
     }
@@ -185,7 +186,8 @@ struct ReceivedChunk {
 }
 
 impl<'a> Writer<'a> {
-    /// Begins the next backup of `cluster` in `target`. `key` is the one of `keys` that encrypts it.
+    /// Begins the next backup of `cluster` in `target`. `key` is the one of `keys` that encrypts
+    /// it.
     pub(crate) async fn begin(
         target: &'a Target,
         keys: &BackupKeys,
@@ -288,7 +290,8 @@ impl<'a> Writer<'a> {
         Ok(files)
     }
 
-    /// Stores a chunk, unless it is `known`. Returns the name of the chunk's file, and the chunk's entry.
+    /// Stores a chunk, unless it is `known`. Returns the name of the chunk's file, and the chunk's
+    /// entry.
     async fn store_chunk(
         &self,
         shard: &str,

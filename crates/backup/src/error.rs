@@ -46,7 +46,8 @@ pub enum BackupError {
          gone and this one replaces it, run: tercet backup create {0} --take-over"
     )]
     OtherCluster(String),
-    /// As [`Self::OtherCluster`], but this cluster is suspended ("held" for users), so it may be a rehearsal.
+    /// As [`Self::OtherCluster`], but this cluster is suspended ("held" for users), so it may be a
+    /// rehearsal.
     #[error(
         "{0} holds the backups of another cluster, and this one is held. In a rehearsal, leave that \
          target alone; if this cluster replaces that one, release it first: tercet cluster release"
@@ -92,7 +93,8 @@ pub enum NameError {
     /// It is a bucket, and the `AWS_` variables are invalid.
     #[error(transparent)]
     Settings(#[from] BucketSettingError),
-    /// A server was given the latest backup of this target, which changes while the old cluster still writes.
+    /// A server was given the latest backup of this target, which changes while the old cluster
+    /// still writes.
     #[error(
         "all nodes must load the same backup, so name it by its number; to find that, run: \
          tercet backup list {0}"

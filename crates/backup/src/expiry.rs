@@ -1,8 +1,8 @@
 //! Deletes old backups, and the chunks that only they need. It takes no lock.
 //!
-//! Backups expire oldest first, and never the newest. A backup needs only its own chunks and those that
-//! the one before it needs. So if the oldest backup does not need a chunk from before it, then no later
-//! backup does, and none that is being written.
+//! Backups expire oldest first, and never the newest. A backup needs only its own chunks and those
+//! that the one before it needs. So if the oldest backup does not need a chunk from before it, then
+//! no later backup does, and none that is being written.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -79,8 +79,8 @@ impl Target {
         Ok(count)
     }
 
-    /// Returns how many chunks of the backup `newest` are missing. If any is, the next backup is full,
-    /// because it would need that chunk too.
+    /// Returns how many chunks of the backup `newest` are missing. If any is, the next backup is
+    /// full, because it would need that chunk too.
     pub(crate) async fn check_chunks(
         &self,
         newest: u64,

@@ -1,4 +1,5 @@
-//! The key of a cluster's backups. It encrypts them, and a queue node that has it may ask all nodes for their files.
+//! The key of a cluster's backups. It encrypts them, and a queue node that has it may ask all nodes
+//! for their files.
 //!
 //! ```text
 //!  sealed object:  random nonce, 12 bytes | AES-256-GCM | tag, 16 bytes
@@ -26,7 +27,8 @@ const FINGERPRINT_BYTES: usize = 4;
 
 /// Reads a key file, which has the form of a cluster key's: one key on each line, the newest last.
 ///
-/// Errors: `Invalid` if it cannot be read, is open to other users, or has no key of the minimum length.
+/// Errors: `Invalid` if it cannot be read, is open to other users, or has no key of the minimum
+/// length.
 pub fn read_key_file(file: &Path) -> Result<Vec<String>, BackupError> {
     let metadata = std::fs::metadata(file).map_err(|error| invalid_key_file(file, &error))?;
     // The group may read it, as it must for a mounted secret of Kubernetes.
@@ -136,7 +138,8 @@ impl BackupKeys {
         Credentials::new(CREDENTIALS_ID, secrets.join(","))
     }
 
-    /// Whether `given` proves one of these keys, and the gRPC method at `path` is one that a backup needs.
+    /// Whether `given` proves one of these keys, and the gRPC method at `path` is one that a backup
+    /// needs.
     #[must_use]
     pub fn admits(&self, path: &str, given: &Credentials) -> bool {
         if given.id() != CREDENTIALS_ID {

@@ -30,8 +30,8 @@ pub(crate) const MAX_KNOWN_CHUNKS: usize = 400_000;
 pub const CONCURRENT_CHUNKS: usize = 4;
 /// The nodes pin their logs until their copies are read, so a backup times out after this time.
 pub(crate) const MAX_BACKUP_TIME: Duration = Duration::from_secs(6 * 3600);
-/// How often a full backup begins if other backups overtake it. The first of those may be incremental,
-/// and the second is full, so the later attempts have little to store.
+/// How often a full backup begins if other backups overtake it. The first of those may be
+/// incremental, and the second is full, so the later attempts have little to store.
 pub(crate) const FULL_BACKUP_ATTEMPTS: usize = 5;
 /// The time to connect to a bucket.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -55,12 +55,13 @@ pub struct BackupShard {
     pub shard: u32,
     /// The feature level of its server just before it was copied.
     pub feature_level: u32,
-    /// When it was copied, in milliseconds since the Unix epoch. That is before the time of the backup if the
-    /// shard is behind.
+    /// When it was copied, in milliseconds since the Unix epoch. That is before the time of the
+    /// backup if the shard is behind.
     pub time_ms: u64,
     /// Whether the backup lacks the shard, and this is the copy of an earlier one.
     pub is_behind: bool,
-    /// The node from which it was copied. The next backup prefers it, because its files differ least.
+    /// The node from which it was copied. The next backup prefers it, because its files differ
+    /// least.
     pub node: u64,
     /// For a directory, the highest shard of its server at the time of this copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]

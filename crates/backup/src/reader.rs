@@ -34,7 +34,8 @@ enum Choice {
 }
 
 impl BackupName {
-    /// Parses a name that means the same backup to every node. Errors: `Latest`, and those of a [`Location`].
+    /// Parses a name that means the same backup to every node. Errors: `Latest`, and those of a
+    /// [`Location`].
     pub fn parse_fixed(text: &str) -> Result<Self, NameError> {
         let name: Self = text.parse()?;
         if name.choice == Choice::Latest {
@@ -96,7 +97,8 @@ fn split_choice(text: &str) -> Option<(&str, Choice)> {
     }
 }
 
-/// The files of a shard. Each item is a name, and the next bytes of that file. Errors: `InvalidData` for damage.
+/// The files of a shard. Each item is a name, and the next bytes of that file. Errors:
+/// `InvalidData` for damage.
 pub type FilePieces = BoxStream<'static, io::Result<(String, Bytes)>>;
 
 /// A backup whose manifest is verified.
@@ -113,7 +115,8 @@ pub struct Backup {
 impl Backup {
     /// Opens a backup, and verifies its manifest.
     ///
-    /// Errors: `Invalid` if the name selects none; `Target`, `Damaged`, `OtherFormatVersion`, `WrongKey`.
+    /// Errors: `Invalid` if the name selects none; `Target`, `Damaged`, `OtherFormatVersion`,
+    /// `WrongKey`.
     pub async fn open(name: &BackupName, keys: &BackupKeys) -> Result<Self, BackupError> {
         let hint = name.hint();
         let target = Target::open(&name.location)
@@ -183,7 +186,8 @@ impl Backup {
         read_chunk(&self.target, &self.keys, chunk).await
     }
 
-    /// A function that begins to read the files of a shard. Its argument is the number of pieces to skip.
+    /// A function that begins to read the files of a shard. Its argument is the number of pieces to
+    /// skip.
     pub fn files(&self, shard: &BackupShard) -> impl Fn(u64) -> FilePieces + Send + Sync + use<> {
         let target = self.target.clone();
         let keys = self.keys.clone();
@@ -270,7 +274,8 @@ pub struct StoredMessage {
     pub due_ms: u64,
 }
 
-/// Why a [`ShardReader`] cannot read a backup. It wraps an error of the server, which this crate cannot name.
+/// Why a [`ShardReader`] cannot read a backup. It wraps an error of the server, which this crate
+/// cannot name.
 pub type ReadError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A queue as a backup has it.
@@ -281,12 +286,13 @@ pub struct QueueContents {
     pub overrides: Vec<Override>,
     /// The number of messages in undecided transactions. They are not among `messages`.
     pub half_messages: u64,
-    /// All that were not acknowledged, always in the same order. That is the order of delivery within a group.
+    /// All that were not acknowledged, always in the same order. That is the order of delivery
+    /// within a group.
     pub messages: Box<dyn Iterator<Item = Result<StoredMessage, ReadError>> + Send>,
 }
 
-/// Reads the rows of a backup's shards, which needs the server's code. Each `scratch` is an empty directory
-/// that exists as long as the result.
+/// Reads the rows of a backup's shards, which needs the server's code. Each `scratch` is an empty
+/// directory that exists as long as the result.
 pub trait ShardReader: Sync {
     /// Reads the queue `name`.
     ///
@@ -310,7 +316,8 @@ pub trait ShardReader: Sync {
         scratch: PathBuf,
     ) -> BoxFuture<'static, Result<bool, ReadError>>;
 
-    /// Verifies the files of a shard of either server. Errors: `InvalidData` for damage, and those of `pieces`.
+    /// Verifies the files of a shard of either server. Errors: `InvalidData` for damage, and those
+    /// of `pieces`.
     fn verify_files(
         &self,
         pieces: FilePieces,

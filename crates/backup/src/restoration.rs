@@ -11,7 +11,8 @@ use crate::reader::{Backup, BackupName};
 /// For this long after a restore, the payment server reports a queue from another backup.
 const MISMATCH_REPORTED_MS: u64 = 86_400_000;
 
-/// From which backup a node was restored, and when. As text it is the two fields with a space between them.
+/// From which backup a node was restored, and when. As text it is the two fields with a space
+/// between them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restoration {
     /// The id of the backup. A queue node and a payment node that were restored from one backup
@@ -29,7 +30,8 @@ impl Restoration {
         Some(Self { backup: backup.to_owned(), at_ms: at_ms.parse().ok()? })
     }
 
-    /// Whether one of two nodes was restored recently, and the other from another backup, or not at all.
+    /// Whether one of two nodes was restored recently, and the other from another backup, or not at
+    /// all.
     #[must_use]
     pub fn conflict(one: Option<&Self>, other: Option<&Self>, now_ms: u64) -> bool {
         let have_same_backup = one.map(|one| &one.backup) == other.map(|other| &other.backup);
@@ -78,9 +80,9 @@ pub async fn check_before_restore(
     Ok(())
 }
 
-/// Fails unless a node that has data was restored from this backup: a restore that is ignored would look
-/// like one that has worked. `restoration` is the text of its [`Restoration`]. The target is not read,
-/// so a restored node can restart while that is unreachable.
+/// Fails unless a node that has data was restored from this backup: a restore that is ignored would
+/// look like one that has worked. `restoration` is the text of its [`Restoration`]. The target is
+/// not read, so a restored node can restart while that is unreachable.
 pub fn check_restored_from(
     name: &BackupName,
     restoration: Option<&str>,

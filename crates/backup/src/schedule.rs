@@ -1,8 +1,8 @@
 //! Takes backups at an interval. Every node has a scheduler, and one of them is active: that of
 //! the leader of the lowest working shard, which is normally the directory.
 //!
-//! The target is the only shared state: a scheduler that becomes active continues after the newest backup.
-//! If two are active for a moment, the target accepts only one of their backups.
+//! The target is the only shared state: a scheduler that becomes active continues after the newest
+//! backup. If two are active for a moment, the target accepts only one of their backups.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -43,8 +43,8 @@ pub struct Schedule {
 pub enum Turn {
     /// It leads the directory.
     DirectoryLeader,
-    /// It leads another shard, and the directory does not work. Only the other nodes know whether a lower
-    /// shard does.
+    /// It leads another shard, and the directory does not work. Only the other nodes know whether a
+    /// lower shard does.
     ShardLeader {
         /// Its id.
         node: u64,
@@ -71,7 +71,8 @@ pub struct Scheduler {
 }
 
 impl Scheduler {
-    /// Starts it on a thread of its own, so that encryption and signatures delay no call of a client.
+    /// Starts it on a thread of its own, so that encryption and signatures delay no call of a
+    /// client.
     ///
     /// Errors: the thread or its runtime cannot be created.
     pub fn start(
@@ -172,7 +173,8 @@ impl<H: ScheduleHost> Worker<H> {
         }
     }
 
-    /// Returns whether it has succeeded. A panic is a failure like any other, so it does not end the backups.
+    /// Returns whether it has succeeded. A panic is a failure like any other, so it does not end
+    /// the backups.
     async fn back_up_and_report(&mut self, cluster: &Cluster) -> bool {
         let error = match AssertUnwindSafe(self.back_up(cluster)).catch_unwind().await {
             Ok(Ok(())) => String::new(),
@@ -264,7 +266,8 @@ impl<H: ScheduleHost> Worker<H> {
         Ok(target)
     }
 
-    /// The header of the newest backup, if that is this cluster's and covers what the schedule does.
+    /// The header of the newest backup, if that is this cluster's and covers what the schedule
+    /// does.
     async fn newest_own_backup(&self, target: &Target) -> Result<Option<Header>, BackupError> {
         let Some(&newest) = target.numbers().await?.last() else { return Ok(None) };
         let header = match target.header(newest).await {

@@ -134,8 +134,8 @@ struct Attempt<'a> {
     is_last: bool,
 }
 
-/// The connections for the copy of a shard. They are opened before the pause, to keep it short. Each
-/// copy has its own, because the copies are read one after another.
+/// The connections for the copy of a shard. They are opened before the pause, to keep it short.
+/// Each copy has its own, because the copies are read one after another.
 struct Prepared {
     key: ShardKey,
     name: String,
@@ -217,7 +217,8 @@ impl Attempt<'_> {
         self.previous.next_shards(&kinds, survey)
     }
 
-    /// The successful results. A failure is an error, except in the last attempt, which adds it to `lacking`.
+    /// The successful results. A failure is an error, except in the last attempt, which adds it to
+    /// `lacking`.
     fn keep_successes<T>(
         &self,
         results: impl IntoIterator<Item = (ShardKey, Result<T, BackupError>)>,
@@ -268,8 +269,8 @@ impl Attempt<'_> {
     }
 }
 
-/// Waits until the source has applied what the leader had committed. After a heavy load a follower can
-/// be further behind than any pause is long. Fails if it makes no progress.
+/// Waits until the source has applied what the leader had committed. After a heavy load a follower
+/// can be further behind than any pause is long. Fails if it makes no progress.
 async fn wait_for_source(
     channel: &Authorized,
     source: &SurveyedNode,

@@ -220,8 +220,8 @@ impl Survey {
         }
     }
 
-    /// Checks that enough nodes have responded, and that all have the format version of this build. The queue
-    /// identifies the cluster, so a backup that covers it needs one of its nodes.
+    /// Checks that enough nodes have responded, and that all have the format version of this build.
+    /// The queue identifies the cluster, so a backup that covers it needs one of its nodes.
     fn check(&self) -> Result<(), BackupError> {
         let lacks_queue = self.failures.contains_key(&NodeKind::Queue)
             && self.of(NodeKind::Queue).next().is_none();
@@ -246,7 +246,8 @@ impl Survey {
         Ok(())
     }
 
-    /// The id of the queue's cluster in hex, or that of the payment server in a backup of only that.
+    /// The id of the queue's cluster in hex, or that of the payment server in a backup of only
+    /// that.
     pub(crate) fn cluster_id(&self) -> String {
         format!("{:016x}", self.nodes.values().next().map_or(0, |node| node.status.cluster_id))
     }
@@ -268,7 +269,8 @@ impl Survey {
         levels
     }
 
-    /// Whether the cluster waits for an operator, after a restore or a jump of its time. Users read "held".
+    /// Whether the cluster waits for an operator, after a restore or a jump of its time. Users read
+    /// "held".
     pub(crate) fn awaits_operator(&self) -> bool {
         self.nodes
             .values()
@@ -303,8 +305,9 @@ impl Survey {
         })
     }
 
-    /// The shards of a server that its directory lists. A recovered directory may have forgotten one, and
-    /// a backup with that shard could not be restored. Without a directory, all that any node knows of.
+    /// The shards of a server that its directory lists. A recovered directory may have forgotten
+    /// one, and a backup with that shard could not be restored. Without a directory, all that any
+    /// node knows of.
     pub(crate) fn shards(&self, kind: NodeKind) -> BTreeSet<u32> {
         match self.leader(kind, 0).map(|(node, _)| node.status.shard_count) {
             Ok(count @ 1..) => (0..=count).collect(),
@@ -352,8 +355,9 @@ impl Survey {
         Some(node.id)
     }
 
-    /// The node to copy from. That of the previous backup is preferred, because most of its files are
-    /// unchanged. Otherwise a follower, because a replica applies nothing while it takes its checkpoint.
+    /// The node to copy from. That of the previous backup is preferred, because most of its files
+    /// are unchanged. Otherwise a follower, because a replica applies nothing while it takes its
+    /// checkpoint.
     pub(crate) fn source(
         &self,
         kind: NodeKind,
@@ -367,7 +371,8 @@ impl Survey {
         });
 
         let best = usable.min_by_key(|(node, replica)| {
-            // A damaged replica comes last. It is still enough if an earlier backup has the damaged file.
+            // A damaged replica comes last. It is still enough if an earlier backup has the damaged
+            // file.
             let is_damaged = !replica.repairing.is_empty();
             let is_new_source = Some(node.id) != previous;
             (is_damaged, is_new_source, replica.role() == Role::Leader)

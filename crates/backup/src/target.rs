@@ -44,7 +44,8 @@ const METADATA_HOST: &str = "169.254.169.254";
 /// The name of a target: `s3://BUCKET/PREFIX`, or a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Location {
-    /// A bucket of S3, or of a service with its API. The `AWS_` variables of the environment configure it.
+    /// A bucket of S3, or of a service with its API. The `AWS_` variables of the environment
+    /// configure it.
     Bucket {
         /// Its name.
         bucket: String,
@@ -56,8 +57,8 @@ pub enum Location {
 }
 
 impl Location {
-    /// Parses the target of a server, which all nodes must reach. Errors: `RelativePath`, `Settings`, and those
-    /// of [`Self::from_str`].
+    /// Parses the target of a server, which all nodes must reach. Errors: `RelativePath`,
+    /// `Settings`, and those of [`Self::from_str`].
     pub fn parse_shared(text: &str) -> Result<Self, NameError> {
         let location: Self = text.parse()?;
         match &location {
@@ -133,8 +134,8 @@ impl Target {
         })
     }
 
-    /// The same target, with retries that outlast an outage of minutes, for use during a transfer. The first
-    /// requests are retried only briefly, so that a wrong setting shows at once.
+    /// The same target, with retries that outlast an outage of minutes, for use during a transfer.
+    /// The first requests are retried only briefly, so that a wrong setting shows at once.
     pub(crate) fn patient(&self) -> Self {
         Self {
             store: Arc::clone(&self.patient_store),
@@ -154,7 +155,8 @@ impl Target {
 
     /// The numbers of its backups, the oldest first.
     ///
-    /// Errors: `Target`; `Invalid` or `OtherFormatVersion` if it is a backup with an earlier layout.
+    /// Errors: `Target`; `Invalid` or `OtherFormatVersion` if it is a backup with an earlier
+    /// layout.
     pub async fn numbers(&self) -> Result<Vec<u64>, BackupError> {
         let mut numbers = Vec::new();
         match &self.directory {
@@ -198,7 +200,8 @@ impl Target {
         format!("{self}@{number}")
     }
 
-    /// A random number that the first caller stores. So nodes can tell whether they see the same directory.
+    /// A random number that the first caller stores. So nodes can tell whether they see the same
+    /// directory.
     pub(crate) async fn id(&self) -> Result<u64, BackupError> {
         if let Err(BackupError::Damaged { .. }) = self.get(ID).await {
             self.put(ID, rand::random::<u64>().to_string().into_bytes(), PutMode::Create).await?;
@@ -206,8 +209,8 @@ impl Target {
         Ok(String::from_utf8_lossy(&self.get(ID).await?).parse().unwrap_or(0))
     }
 
-    /// The lowest number of a backup whose chunks a new backup may use. Returns `None` if the object
-    /// with that number is damaged.
+    /// The lowest number of a backup whose chunks a new backup may use. Returns `None` if the
+    /// object with that number is damaged.
     pub(crate) async fn reusable_from(&self) -> Result<Option<u64>, BackupError> {
         match self.get(REUSABLE_FROM).await {
             Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).trim().parse().ok()),

@@ -73,7 +73,8 @@ impl Fixture {
     }
 }
 
-/// Each letter is a chunk that has it twice, in two parts. A capital is sent without its data, as a known chunk is.
+/// Each letter is a chunk that has it twice, in two parts. A capital is sent without its data, as a
+/// known chunk is.
 async fn store(writer: &Writer<'_>, shard: u32, chunks: &str) -> BackupShard {
     let mut parts = Vec::new();
     for letter in chunks.bytes() {

@@ -1,5 +1,5 @@
-//! Reads the settings of a server. Each flag can also be a variable of the environment or a key of a
-//! TOML file: `--key-rate 5`, `TERCET_KEY_RATE=5` or `key-rate = 5`, in this order of precedence.
+//! Reads the settings of a server. Each flag can also be a variable of the environment or a key of
+//! a TOML file: `--key-rate 5`, `TERCET_KEY_RATE=5` or `key-rate = 5`, in this order of precedence.
 //!
 //! The settings are defined once, as flags. Those of the file are appended to the command line, so
 //! that they pass the same checks.
@@ -66,8 +66,8 @@ enum FileProblem {
 )]
 pub struct MemberSyntaxError;
 
-/// The command line of a server with the settings `C`. These must have the fields `node`, `members`,
-/// `grpc` and `http`.
+/// The command line of a server with the settings `C`. These must have the fields `node`,
+/// `members`, `grpc` and `http`.
 #[must_use]
 pub fn command<C: Parser>() -> Command {
     let file = Arg::new("config").long("config").value_name("FILE").help(
@@ -97,7 +97,8 @@ fn with_variable(arg: Arg) -> Arg {
     arg.env(variable).hide_env_values(true).value_delimiter(delimiter)
 }
 
-/// Reads the settings. `program` is the name for help texts, and `flags` are the arguments after it.
+/// Reads the settings. `program` is the name for help texts, and `flags` are the arguments after
+/// it.
 ///
 /// Errors: a flag, a variable or the file is invalid, or no address to listen on can be derived.
 pub fn parse<C: Parser>(
@@ -131,8 +132,8 @@ pub fn report_check(result: Result<(), impl Display>) -> ExitCode {
     }
 }
 
-/// The settings that this process has read with [`parse`], including defaults, by the names of their
-/// flags.
+/// The settings that this process has read with [`parse`], including defaults, by the names of
+/// their flags.
 #[must_use]
 pub fn settings_in_effect() -> BTreeMap<String, String> {
     IN_EFFECT.get().cloned().unwrap_or_default()
@@ -187,7 +188,8 @@ fn read_flags(
     Ok(flags)
 }
 
-/// The values of a flag: one for each element of an array, and `KEY=VALUE` for each entry of a table.
+/// The values of a flag: one for each element of an array, and `KEY=VALUE` for each entry of a
+/// table.
 fn texts(value: Value) -> Vec<String> {
     match value {
         Value::String(text) => vec![text],
@@ -203,7 +205,8 @@ fn texts(value: Value) -> Vec<String> {
     }
 }
 
-/// The flags `--grpc` and `--http`, if they are missing. They follow from this node's member address.
+/// The flags `--grpc` and `--http`, if they are missing. They follow from this node's member
+/// address.
 fn default_addresses(given: &ArgMatches) -> Result<Vec<OsString>, ConfigError> {
     let mut flags = Vec::new();
     let mut address = if let Some(grpc) = given.get_one::<SocketAddr>("grpc") {

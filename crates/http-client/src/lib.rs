@@ -1,8 +1,8 @@
 //! The HTTP client of backups, of OpenID Connect and of the command line: `reqwest`, with the same
 //! settings for all.
 //!
-//! Pushes have a client of their own. It checks each address that it connects to, which a proxy would
-//! hide.
+//! Pushes have a client of their own. It checks each address that it connects to, which a proxy
+//! would hide.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -20,8 +20,8 @@ use tower::util::MapResultLayer;
 /// These hosts are never called through a proxy, which would look for them on its own machine.
 const LOOPBACK: &str = "localhost,127.0.0.0/8,::1";
 
-/// Why a client cannot be set up, or why its request has failed. The texts have all causes, but never
-/// the URL, which may contain a token.
+/// Why a client cannot be set up, or why its request has failed. The texts have all causes, but
+/// never the URL, which may contain a token.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     /// TLS cannot be set up, for example because a file of authorities is invalid.
@@ -46,8 +46,8 @@ pub enum HttpError {
 #[error("the probe has connected")]
 struct Connected;
 
-/// A client that trusts the system's authorities and those in the files `authorities`, and follows no
-/// redirect. It calls `https` URLs through `HTTPS_PROXY`, unless `NO_PROXY` names their host.
+/// A client that trusts the system's authorities and those in the files `authorities`, and follows
+/// no redirect. It calls `https` URLs through `HTTPS_PROXY`, unless `NO_PROXY` names their host.
 ///
 /// Errors: `Tls`, `InvalidProxy`.
 pub fn builder(authorities: &[PathBuf]) -> Result<ClientBuilder, HttpError> {
@@ -60,8 +60,8 @@ pub fn builder(authorities: &[PathBuf]) -> Result<ClientBuilder, HttpError> {
     Ok(builder.proxy(proxy.no_proxy(NoProxy::from_string(&exceptions))))
 }
 
-/// A client for health checks only; see [`tercet_tls::probe_client_config`]. It uses no proxy, and a new
-/// connection for each request. It offers `protocol` in the handshake, such as "h2".
+/// A client for health checks only; see [`tercet_tls::probe_client_config`]. It uses no proxy, and
+/// a new connection for each request. It offers `protocol` in the handshake, such as "h2".
 ///
 /// Errors: `Tls`.
 pub fn probe_builder(protocol: &str) -> Result<ClientBuilder, HttpError> {
@@ -72,7 +72,8 @@ pub fn probe_builder(protocol: &str) -> Result<ClientBuilder, HttpError> {
     Ok(builder.no_proxy().pool_max_idle_per_host(0))
 }
 
-/// The value of a variable of the environment, in upper or lower case. An empty one counts as absent.
+/// The value of a variable of the environment, in upper or lower case. An empty one counts as
+/// absent.
 fn variable(name: &str) -> Option<String> {
     let spellings = [name.to_owned(), name.to_ascii_lowercase()];
     spellings.iter().filter_map(|name| std::env::var(name).ok()).find(|value| !value.is_empty())
@@ -96,7 +97,8 @@ pub async fn fetch(
 ///
 /// Errors: `Build`, `Request`.
 pub async fn probe(url: &str, builder: ClientBuilder) -> Result<(), HttpError> {
-    // `reqwest` has no call that only connects. So its connector is made to fail where it would succeed.
+    // `reqwest` has no call that only connects. So its connector is made to fail where it would
+    // succeed.
     let hang_up =
         MapResultLayer::new(|opened: Result<_, BoxError>| opened.and(Err(Connected.into())));
     let client = builder.connector_layer(hang_up).build().map_err(HttpError::Build)?;

@@ -121,8 +121,8 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// does not decode halts the shard, as a command does.
     type Record: Layout;
 
-    /// The key range that contains most of the rows, if its keys are numbered consecutively. The store
-    /// packs the rows of this range.
+    /// The key range that contains most of the rows, if its keys are numbered consecutively. The
+    /// store packs the rows of this range.
     ///
     /// Invariant: this never changes. It decides how rows are stored, so existing rows would not be
     /// found after a change.
@@ -135,8 +135,8 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// Whether a recovered shard is read-only until [`crate::SystemCommand::Unlock`].
     const IS_CHECKED_AFTER_RECOVERY: bool = false;
 
-    /// Whether the timers of a restored shard run before it is activated. The machine must then itself
-    /// delay what cannot be undone.
+    /// Whether the timers of a restored shard run before it is activated. The machine must then
+    /// itself delay what cannot be undone.
     const RUNS_TIMERS_BEFORE_ACTIVATION: bool = false;
 
     /// Whether a read-only shard accepts `command`, because it repairs what a recovery has lost.
@@ -145,8 +145,8 @@ pub trait Machine: Sized + Send + Sync + 'static {
         false
     }
 
-    /// The feature level that introduced `command`. A cluster with a lower level rejects the command.
-    /// A replica that runs a build with a lower level halts the shard.
+    /// The feature level that introduced `command`. A cluster with a lower level rejects the
+    /// command. A replica that runs a build with a lower level halts the shard.
     fn required_level(command: &Self::Command) -> FeatureLevel {
         let _ = command;
         FeatureLevel::FIRST
@@ -165,8 +165,8 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// Applies a command. Always ends with a reply, for any input.
     fn apply(&mut self, context: &Context, command: Self::Command, rows: &mut Rows) -> Self::Reply;
 
-    /// Whether a reply only tells the leader to prepare the command again. Nothing has changed then,
-    /// and the request id stays unused.
+    /// Whether a reply only tells the leader to prepare the command again. Nothing has changed
+    /// then, and the request id stays unused.
     fn is_provisional(reply: &Self::Reply) -> bool {
         let _ = reply;
         false
@@ -175,8 +175,9 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// Writes state that is in memory and not in the rows yet. Called once for each batch.
     fn save(&mut self, rows: &mut Rows);
 
-    /// Whether nobody waits for an outbox record of this machine. Its delivery and its acknowledgement
-    /// are then delayed for a moment, to be batched into the log entries of other commands.
+    /// Whether nobody waits for an outbox record of this machine. Its delivery and its
+    /// acknowledgement are then delayed for a moment, to be batched into the log entries of other
+    /// commands.
     #[must_use]
     fn can_defer(record: &Bytes) -> bool {
         let _ = record;
@@ -228,18 +229,20 @@ pub trait Machine: Sized + Send + Sync + 'static {
 
     /// Continues from a copy, before the first new command. It may write rows, but can read none.
     ///
-    /// Clients may still have ids from entries that the copy lacks. Nothing new may get one of them.
+    /// Clients may still have ids from entries that the copy lacks. Nothing new may get one of
+    /// them.
     fn continue_from_copy(&mut self, context: &Context, resumption: Resumption, rows: &mut Rows) {
         let _ = (context, resumption, rows);
     }
 
-    /// Ends the suspension of a restored shard, for the command `tercet cluster release`. It may write rows,
-    /// but can read none.
+    /// Ends the suspension of a restored shard, for the command `tercet cluster release`. It may
+    /// write rows, but can read none.
     fn activate(&mut self, context: &Context, rows: &mut Rows) {
         let _ = (context, rows);
     }
 
-    /// What a restored shard would do by itself if its suspension ended at `now`, in lines for an operator.
+    /// What a restored shard would do by itself if its suspension ended at `now`, in lines for an
+    /// operator.
     ///
     /// Errors: the store failed.
     fn describe_activation(

@@ -3,8 +3,8 @@
 /// An unsigned count of things in a state machine.
 ///
 /// An overflow or an underflow panics in a debug build, so tests and the simulation fail on it. A
-/// release build saturates, because a wrong count must not halt a shard. For a value that comes from
-/// outside, or where a clamp is intended, use `saturating_add` and `saturating_sub` instead.
+/// release build saturates, because a wrong count must not halt a shard. For a value that comes
+/// from outside, or where a clamp is intended, use `saturating_add` and `saturating_sub` instead.
 pub trait Count: Copy {
     /// Returns the sum.
     #[must_use]

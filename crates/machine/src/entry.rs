@@ -214,8 +214,8 @@ struct EncodedCommand {
 /// Collects commands for an entry.
 #[derive(Debug, Default)]
 pub struct EntryWriter {
-    /// They are copied into the entry only in [`Self::finish`], where its size is known, so the buffer never
-    /// has to grow.
+    /// They are copied into the entry only in [`Self::finish`], where its size is known, so the
+    /// buffer never has to grow.
     commands: Vec<EncodedCommand>,
     /// Encoded size of `commands`.
     bytes: usize,

@@ -233,7 +233,8 @@ impl<M: Machine> Host<M> {
         self.sessions.status(request) == RequestStatus::New
     }
 
-    /// The reply to an earlier request with this id, if it is still cached. Errors: the store failed.
+    /// The reply to an earlier request with this id, if it is still cached. Errors: the store
+    /// failed.
     pub fn cached_reply(
         &self,
         request: RequestId,
@@ -286,7 +287,8 @@ impl<M: Machine> Host<M> {
             let time_before = self.now;
             self.now = self.now.max(entry.timestamp);
 
-            // After a restore or a recovery, the machine continues with the first entry that has a time.
+            // After a restore or a recovery, the machine continues with the first entry that has a
+            // time.
             if entry.timestamp.0 > 0 && self.recovery.pending.is_some() {
                 let context = self.context(entry.index, entry.seed);
                 self.continue_from_copy(&context, time_before, &mut rows);
@@ -589,8 +591,9 @@ impl<M: Machine> Host<M> {
         rows: &mut Rows,
     ) -> DeliveryReply {
         let Some(mut applied) = self.inbox.last_applied(source, incarnation, first) else {
-            // The stream has had a newer incarnation, which begins only after these records. The source has
-            // forgotten that in a second recovery, so they are acknowledged for it to move on.
+            // The stream has had a newer incarnation, which begins only after these records. The
+            // source has forgotten that in a second recovery, so they are acknowledged for it to
+            // move on.
             let applied = first.saturating_add(records.len() as u64).saturating_sub(1);
             return DeliveryReply { applied, refused: None };
         };

@@ -30,15 +30,15 @@ impl TimestampMs {
 /// The version of all formats: of data directories, backups, and the messages between
 /// nodes. A build refuses every other version before it reads or changes anything.
 ///
-/// Until the first release is tagged, raise it with each change of a format or of what `apply` does;
-/// see `tests/data/README.md`. After that it stays, and formats grow by [`FeatureLevel`]s.
+/// Until the first release is tagged, raise it with each change of a format or of what `apply`
+/// does; see `tests/data/README.md`. After that it stays, and formats grow by [`FeatureLevel`]s.
 pub const FORMAT_VERSION: u8 = 15;
 
 /// The first file that a node writes into its data directory.
 pub const IDENTITY_FILE: &str = "IDENTITY";
 
-/// The [`FORMAT_VERSION`] of a data directory, from the text of its [`IDENTITY_FILE`]. Returns `None`
-/// if the text names none.
+/// The [`FORMAT_VERSION`] of a data directory, from the text of its [`IDENTITY_FILE`]. Returns
+/// `None` if the text names none.
 #[must_use]
 pub fn format_version_of(identity: &str) -> Option<u8> {
     if identity.starts_with("feature-level ") {

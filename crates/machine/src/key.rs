@@ -37,9 +37,9 @@ impl Borrow<[u8]> for SortKey {
     }
 }
 
-/// The key range that contains most of a state machine's rows. Its keys are numbered consecutively, so
-/// new rows are appended at the end. The store packs several adjacent rows of this range into one
-/// stored record.
+/// The key range that contains most of a state machine's rows. Its keys are numbered consecutively,
+/// so new rows are appended at the end. The store packs several adjacent rows of this range into
+/// one stored record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DenseKeyRange {
     /// The first byte of each key.

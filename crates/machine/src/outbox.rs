@@ -8,8 +8,9 @@
 //! delays only its own stream.
 //!
 //! A shard that is recovered may lack its last entries, and would give new records the numbers of
-//! lost ones. So its outbox begins a new *incarnation*, whose records are new to the target whatever
-//! their numbers. Records that waited before keep their incarnation, and are still applied once.
+//! lost ones. So its outbox begins a new *incarnation*, whose records are new to the target
+//! whatever their numbers. Records that waited before keep their incarnation, and are still applied
+//! once.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,8 +26,8 @@ use crate::ids::{Destination, ShardId, TimestampMs};
 use crate::limits::MAX_OUTBOX_BATCH_RECORDS;
 use crate::rows::{RowSource, Rows, StoreFailure};
 
-/// Why a state machine rejects a record. Each machine has its own error type for that. Only its text is
-/// sent back to the source, in [`DeliveryReply::refused`].
+/// Why a state machine rejects a record. Each machine has its own error type for that. Only its
+/// text is sent back to the source, in [`DeliveryReply::refused`].
 pub type RecordRejection = Box<dyn core::error::Error + Send + Sync>;
 
 /// A target's reply to a delivery of records.

@@ -1,8 +1,9 @@
 //! Chooses the first members of new shards. Servers use it for a new cluster, and the command line
 //! for the shards that it adds.
 //!
-//! The rule of zones: no zone contains a majority of a shard's voters, so the shard survives the loss
-//! of any zone. A node without a zone, which is the empty text, counts as being in a zone of its own.
+//! The rule of zones: no zone contains a majority of a shard's voters, so the shard survives the
+//! loss of any zone. A node without a zone, which is the empty text, counts as being in a zone of
+//! its own.
 
 use std::cmp::Reverse;
 

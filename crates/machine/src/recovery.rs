@@ -1,11 +1,13 @@
-//! What a shard remembers of a restore from a backup, and of a recovery after the loss of its majority.
+//! What a shard remembers of a restore from a backup, and of a recovery after the loss of its
+//! majority.
 //!
 //! ```text
 //!  restored  ──> suspended ──── `tercet cluster release` ──> running
 //!  recovered ──> read-only ──── an audit unlocks it ───────> running      if its machine asks for that
 //! ```
 //! In both cases the shard continues from a copy that may lack entries which clients have seen. Its
-//! machine learns of that with the first entry that has a time; see [`crate::Machine::continue_from_copy`].
+//! machine learns of that with the first entry that has a time; see
+//! [`crate::Machine::continue_from_copy`].
 
 use crate::Tagged;
 use crate::contract::LoadError;

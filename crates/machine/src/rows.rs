@@ -335,8 +335,8 @@ impl Rows {
         }
     }
 
-    /// Appends what `write` writes to a row, or creates the row. The row is copied once in a batch, and
-    /// not for each call.
+    /// Appends what `write` writes to a row, or creates the row. The row is copied once in a batch,
+    /// and not for each call.
     ///
     /// Invariant: as for [`Self::get_if_known`].
     pub fn append(&mut self, key: &[u8], write: impl FnOnce(&mut Writer)) {
@@ -426,8 +426,9 @@ impl Rows {
         self.bodies.push((body, BodyChange::Keep(bytes)));
     }
 
-    /// As [`Self::keep_body`], but the bytes are stored once for all bodies with the same `content`.
-    /// `content` must always name the same bytes, and must not be the number of any body.
+    /// As [`Self::keep_body`], but the bytes are stored once for all bodies with the same
+    /// `content`. `content` must always name the same bytes, and must not be the number of any
+    /// body.
     pub fn share_body(&mut self, body: BodyRef, content: BodyRef, bytes: Bytes) {
         self.bodies.push((body, BodyChange::Share(content, bytes)));
     }
@@ -442,8 +443,8 @@ impl Rows {
         self.posts.push((target.into(), record));
     }
 
-    /// Sends a record on each stream to `shard` that has ever had one. A recovered shard notices that it
-    /// has lost records of a stream only when the next one arrives.
+    /// Sends a record on each stream to `shard` that has ever had one. A recovered shard notices
+    /// that it has lost records of a stream only when the next one arrives.
     pub fn probe_streams(&mut self, shard: ShardId, record: Bytes) {
         self.stream_probes.push((shard, record));
     }

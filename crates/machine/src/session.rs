@@ -268,8 +268,8 @@ impl SessionTable {
             return cached.answer(request);
         }
 
-        // A missing or damaged row is answered like an expired reply. The request was applied, so it must
-        // not run again, and `RequestTooOld` tells the client that its outcome is unknown.
+        // A missing or damaged row is answered like an expired reply. The request was applied, so
+        // it must not run again, and `RequestTooOld` tells the client that its outcome is unknown.
         let row = row().ok_or(SessionRefusal::RequestTooOld)?;
         let replies =
             Vec::<CachedReply>::from_bytes(row).map_err(|_| SessionRefusal::RequestTooOld)?;
@@ -343,9 +343,9 @@ impl SessionTable {
 
     /// The least recently used session of the caller with the most cached bytes.
     ///
-    /// A session that was used in this entry, and so is in `in_use`, is spared unless its caller has more than
-    /// half of the limit. Without that exception, a caller that uses all of its sessions in each entry would
-    /// evict those of all other callers.
+    /// A session that was used in this entry, and so is in `in_use`, is spared unless its caller
+    /// has more than half of the limit. Without that exception, a caller that uses all of its
+    /// sessions in each entry would evict those of all other callers.
     fn session_to_evict(&self, in_use: &BTreeMap<u64, Vec<CachedReply>>) -> Option<u64> {
         let candidates = self.callers.values().filter_map(|caller| {
             let &(_, oldest) = caller.by_last_use.first()?;

@@ -1,10 +1,11 @@
-//! The format that can grow: commands, replies, outbox records and most rows are [bilrost] messages.
+//! The format that can grow: commands, replies, outbox records and most rows are [bilrost]
+//! messages.
 //!
 //! Each field states its tag, as in `#[bilrost(3)]`, and a field with the value zero, `None` or
 //! empty is left out. So equal values have equal bytes, and a type gains a field like this:
 //!
-//! 1. Give it the next tag, and let zero mean the old behaviour. Never change or reuse a tag. An enum
-//!    with data has no zero, so a new field that contains one must be an `Option`.
+//! 1. Give it the next tag, and let zero mean the old behaviour. Never change or reuse a tag. An
+//!    enum with data has no zero, so a new field that contains one must be an `Option`.
 //! 2. Give it another value only at a new feature level (see [`crate::Machine::required_level`]).
 //!    Until then old and new releases write the same bytes.
 //!
@@ -20,7 +21,8 @@ use crate::limited_input::LimitedInput;
 
 /// A message that is stored or sent by itself. Its [`Layout`] consumes the rest of the input.
 pub trait Tagged: OwnedMessage + Sized {
-    /// Whether fields of a newer release are dropped. That is safe only if no state depends on them.
+    /// Whether fields of a newer release are dropped. That is safe only if no state depends on
+    /// them.
     const IGNORES_UNKNOWN_FIELDS: bool = false;
 
     /// Whether the value may be used. Checked after decoding.
@@ -91,8 +93,8 @@ where
     <() as ForOverwrite<GeneralPacked, T>>::for_overwrite()
 }
 
-/// Makes an enum that derives `bilrost::Oneof` a message with exactly one field. bilrost's own derive
-/// would need a variant for "no value", which every `match` would have to handle.
+/// Makes an enum that derives `bilrost::Oneof` a message with exactly one field. bilrost's own
+/// derive would need a variant for "no value", which every `match` would have to handle.
 ///
 /// The argument is any variant with its fields. The decoder starts from it; the format does not
 /// depend on the choice.
@@ -187,8 +189,8 @@ macro_rules! tagged_enum {
     };
 }
 
-/// Lets a type be a field of a message, in the form of a `$proxy` with the given encoding. `$to` and
-/// `$from` convert the value.
+/// Lets a type be a field of a message, in the form of a `$proxy` with the given encoding. `$to`
+/// and `$from` convert the value.
 #[macro_export]
 macro_rules! proxied {
     ($name:ty as $proxy:ty, $encoding:ident, $to:expr, $from:expr) => {

@@ -88,8 +88,8 @@ impl Topology {
         }
     }
 
-    /// Appends units whose shards are numbered from `first`. Returns false, and changes nothing, if those are
-    /// not the next numbers, or the units are invalid.
+    /// Appends units whose shards are numbered from `first`. Returns false, and changes nothing, if
+    /// those are not the next numbers, or the units are invalid.
     fn add_units(&mut self, first: ShardId, shards_per_unit: u32, units: Vec<Unit>) -> bool {
         if first.0 != self.shard_count().saturating_add(1) {
             return false;

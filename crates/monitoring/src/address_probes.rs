@@ -1,8 +1,8 @@
-//! Probes the cluster from the outside: a node calls the addresses that clients use, through DNS and
-//! the load balancer.
+//! Probes the cluster from the outside: a node calls the addresses that clients use, through DNS
+//! and the load balancer.
 //!
-//! The results only go into the node's status. They never affect its readiness: otherwise a load balancer
-//! that was down once would find no ready node, and would stay down.
+//! The results only go into the node's status. They never affect its readiness: otherwise a load
+//! balancer that was down once would find no ready node, and would stay down.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -20,8 +20,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// two load balancers is down.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const TIMEOUT: Duration = Duration::from_secs(6);
-/// A failure is reported after this many probes in a row have failed. A restart of the load balancer
-/// takes less time.
+/// A failure is reported after this many probes in a row have failed. A restart of the load
+/// balancer takes less time.
 const MIN_FAILURES: u32 = 3;
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 
@@ -49,8 +49,8 @@ impl PublicAddress {
         name
     }
 
-    /// The file in which the address is recorded once it has worked. It must survive a restart, because an
-    /// outage often begins with one.
+    /// The file in which the address is recorded once it has worked. It must survive a restart,
+    /// because an outage often begins with one.
     fn marker(&self, data_dir: &Path) -> PathBuf {
         data_dir.join(match self {
             Self::Http(_) => "reached-http",

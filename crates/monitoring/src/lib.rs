@@ -1,5 +1,5 @@
-//! What a node of either server reports about its cluster: its status, its metrics, its problems, its
-//! probes of the public addresses, and the spans of its proposals.
+//! What a node of either server reports about its cluster: its status, its metrics, its problems,
+//! its probes of the public addresses, and the spans of its proposals.
 //!
 //! This crate reads `tercet-replica` and writes to `tercet-telemetry`, so neither needs the other.
 

@@ -82,7 +82,8 @@ pub fn add_health_metrics(page: &mut MetricsPage, report: &HealthReport, problem
     }
 }
 
-/// The labels of a problem. Its details and its command are left out: they change, and they name tenants.
+/// The labels of a problem. Its details and its command are left out: they change, and they name
+/// tenants.
 fn problem_labels(problem: &Problem) -> Labels {
     let mut labels = vec![("kind", problem.kind.clone()), ("severity", problem.severity.clone())];
     if !problem.queue.is_empty() {

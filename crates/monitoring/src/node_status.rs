@@ -126,7 +126,8 @@ fn shard_status(
         stalled: status.health.is_stalled,
         lacks_space: status.health.lacks_space,
         behind: status.health.is_behind,
-        // The API calls a shard `held` while expiry and overdue schedules are suspended after a time jump.
+        // The API calls a shard `held` while expiry and overdue schedules are suspended after a
+        // time jump.
         held: status.is_expiry_suspended,
         time_ahead: status.is_time_ahead,
     }

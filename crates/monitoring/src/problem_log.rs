@@ -44,8 +44,8 @@ impl ProblemLog {
     }
 }
 
-/// The problems of single queues are only `INFO`, so that many of them cannot hide an incident among the
-/// warnings.
+/// The problems of single queues are only `INFO`, so that many of them cannot hide an incident
+/// among the warnings.
 fn level_of(problem: &Problem) -> Level {
     if problem.severity == CRITICAL {
         Level::ERROR

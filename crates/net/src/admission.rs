@@ -1,17 +1,17 @@
 //! Load shedding: a new call is refused if the calls before it would delay it for too long.
 //!
-//! A call waits for about as long as the server needs to finish the calls that are running (Little's
-//! law). So a call that may wait for 300 ms is admitted while no more calls are running than have
-//! finished in the last 300 ms. That is true for any bottleneck, also one on another node, and needs
-//! no setting for the speed of the machine.
+//! A call waits for about as long as the server needs to finish the calls that are running
+//! (Little's law). So a call that may wait for 300 ms is admitted while no more calls are running
+//! than have finished in the last 300 ms. That is true for any bottleneck, also one on another
+//! node, and needs no setting for the speed of the machine.
 //!
 //! An idle server has finished nothing, and would refuse a burst. So nothing is refused while few
 //! calls are *late*.
 //!
 //! Refusing a call costs time too, and clients that retry at once would keep the server busy with
-//! refusals. So refusals are rate-limited to a fixed share of the rate of answers, and each is delayed
-//! until its turn. An HTTP/1 connection has one call at a time, so the delay is backpressure on its
-//! client. Source: the generic cell rate algorithm.
+//! refusals. So refusals are rate-limited to a fixed share of the rate of answers, and each is
+//! delayed until its turn. An HTTP/1 connection has one call at a time, so the delay is
+//! backpressure on its client. Source: the generic cell rate algorithm.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +35,8 @@ const FINISHED_PER_REFUSAL: u64 = 3;
 const MIN_REFUSALS_PER_S: u32 = 250;
 /// The burst of the rate limit: as many refusals as the rate allows in this time are not delayed.
 const REFUSAL_BURST: Duration = Duration::from_millis(500);
-/// No refusal is delayed for longer, whatever the rate. It is far below the timeouts of the AWS SDKs.
+/// No refusal is delayed for longer, whatever the rate. It is far below the timeouts of the AWS
+/// SDKs.
 const MAX_REFUSAL_DELAY: Duration = Duration::from_secs(4);
 
 /// The recent calls of a server, or of one of its clients. Clones share them.
@@ -70,8 +71,9 @@ struct Slot {
 }
 
 impl Admission {
-    /// Whether a new call should be served, if it may wait for `max_wait` on average. The longer that is,
-    /// the later calls are shed. A `max_wait` near one second or above admits almost every call.
+    /// Whether a new call should be served, if it may wait for `max_wait` on average. The longer
+    /// that is, the later calls are shed. A `max_wait` near one second or above admits almost every
+    /// call.
     #[must_use]
     pub fn admits(&self, max_wait: Duration) -> bool {
         let mut calls = self.0.lock();

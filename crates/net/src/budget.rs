@@ -2,9 +2,9 @@
 //! request bodies or of responses. Others count connections.
 //!
 //! A [`SharedBudget`] limits each caller to a part of the total, its *share*, so that no caller can
-//! starve the others. A caller must also leave as much of the total free as it uses itself, so a few
-//! callers together cannot take all of it. Nothing waits for a budget: the request is rejected, and the
-//! client retries.
+//! starve the others. A caller must also leave as much of the total free as it uses itself, so a
+//! few callers together cannot take all of it. Nothing waits for a budget: the request is rejected,
+//! and the client retries.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -90,8 +90,8 @@ impl Budget {
         true
     }
 
-    /// Reserves `bytes` in this budget alone, if `headroom` bytes stay free. Returns the bytes in use
-    /// afterwards. Reserving nothing always succeeds.
+    /// Reserves `bytes` in this budget alone, if `headroom` bytes stay free. Returns the bytes in
+    /// use afterwards. Reserving nothing always succeeds.
     fn reserve_with_headroom(&self, bytes: usize, headroom: usize) -> Option<usize> {
         let max_bytes = self.max_bytes.saturating_sub(headroom);
         let before = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {

@@ -167,8 +167,8 @@ impl EvictionOrder {
 }
 
 impl Connections {
-    /// Returns whether an owner with `count` protected connections may have another one. At the limit,
-    /// a connection of a larger owner loses its protection for it.
+    /// Returns whether an owner with `count` protected connections may have another one. At the
+    /// limit, a connection of a larger owner loses its protection for it.
     fn make_protected_room(&mut self, count: usize) -> bool {
         if self.protected.count < self.max_protected {
             return true;
@@ -196,7 +196,8 @@ impl Connections {
         }
     }
 
-    /// Evicts a connection for a new one of `client`. An address with many connections loses one of its own.
+    /// Evicts a connection for a new one of `client`. An address with many connections loses one of
+    /// its own.
     fn make_room(&mut self, client: IpAddr) {
         let order = &self.unprotected;
         if let Some(victim) = order.excess_of(client).or_else(|| order.oldest()) {
@@ -281,7 +282,8 @@ impl Protection {
         self.0.as_deref().filter(|registration| registration.owner.get().is_none())
     }
 
-    /// Protects the connection if `admit` agrees. It gets the number of connections that the owner has.
+    /// Protects the connection if `admit` agrees. It gets the number of connections that the owner
+    /// has.
     fn protect(&self, owner: &str, admit: impl FnOnce(&mut Connections, usize) -> bool) {
         let Some(registration) = self.unprotected() else { return };
         let id = registration.id;

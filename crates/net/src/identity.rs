@@ -11,8 +11,8 @@ use tercet_tls::{CertName, CertReloader, CertStatus, Connector, Protocol, TlsErr
 use crate::acceptor::Acceptor;
 use crate::peer_stream::PeerInfo;
 
-/// In this header of its health checks, a load balancer reports when its own certificate expires. No
-/// node sees that certificate. Units: seconds since the Unix epoch.
+/// In this header of its health checks, a load balancer reports when its own certificate expires.
+/// No node sees that certificate. Units: seconds since the Unix epoch.
 const BALANCER_EXPIRY_HEADER: &str = "tercet-certificate-expires";
 /// How long such a report is valid.
 const BALANCER_REPORT_AGE: Duration = Duration::from_secs(30);
@@ -89,7 +89,8 @@ impl TlsIdentity {
         self.certificates.as_ref().map(|certificates| certificates.status())
     }
 
-    /// Records when the certificate of a trusted load balancer expires, if its health check says so.
+    /// Records when the certificate of a trusted load balancer expires, if its health check says
+    /// so.
     pub fn record_health_check(&self, peer: &PeerInfo, headers: &HeaderMap) {
         // A forwarded request has the headers of a client, which must not be trusted.
         if !peer.is_proxy() || headers.contains_key("x-forwarded-for") {

@@ -8,8 +8,8 @@ pub(crate) const LISTEN_BACKLOG: u32 = 32_768;
 pub(crate) const OPEN_FILES_WITHOUT_HARD_LIMIT: u64 = 10_240;
 /// A server logs a warning if its limit of open files allows fewer connections.
 pub(crate) const EXPECTED_CONNECTIONS: usize = 16_000;
-/// The limit of connections, divided by this, is kept free of protected clients. That reserve is for
-/// nodes, for probes, and for clients that have not authenticated yet.
+/// The limit of connections, divided by this, is kept free of protected clients. That reserve is
+/// for nodes, for probes, and for clients that have not authenticated yet.
 pub(crate) const UNPROTECTED_DIVISOR: usize = 16;
 /// The minimum size of that reserve. Each node has about five connections to each other one.
 pub(crate) const MIN_UNPROTECTED: usize = 32;

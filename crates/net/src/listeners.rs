@@ -31,7 +31,8 @@ pub struct ListenerFlags<'a> {
     pub local_only: &'a [&'static str],
 }
 
-/// Why a listener must not bind to its address. The texts are for the operator, and name the remedy.
+/// Why a listener must not bind to its address. The texts are for the operator, and name the
+/// remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ListenerError {
     /// A local-only flag is given, but a listener is not on loopback.

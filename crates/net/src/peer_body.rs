@@ -1,4 +1,5 @@
-//! Limits the body of another node's gRPC request in bytes and in time, without a copy of its bytes.
+//! Limits the body of another node's gRPC request in bytes and in time, without a copy of its
+//! bytes.
 //!
 //! Only the message that is still arriving counts towards the budget, since a message is decoded as
 //! soon as it is complete. The deadline applies to one message at a time, so that a stream can last

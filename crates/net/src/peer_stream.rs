@@ -68,8 +68,8 @@ impl PeerInfo {
         Some(self.proxies.client_address(peer, forwarded.iter().map(|value| &**value)))
     }
 
-    /// Whether the client has used TLS for a request with these headers, to this server or to a trusted
-    /// proxy.
+    /// Whether the client has used TLS for a request with these headers, to this server or to a
+    /// trusted proxy.
     #[must_use]
     pub fn client_has_tls(&self, headers: &HeaderMap) -> bool {
         if let Some(scheme) = headers.get("x-forwarded-proto")
@@ -90,9 +90,9 @@ impl PeerInfo {
 
     /// Whether the backup key is accepted as a credential from this peer.
     ///
-    /// A backup pauses writes, and the key is also known to the payment nodes and wherever backups are
-    /// read. So the key alone is not enough: the peer must be a queue node. Without TLS there are no
-    /// certificates to check, but a node then listens only on loopback.
+    /// A backup pauses writes, and the key is also known to the payment nodes and wherever backups
+    /// are read. So the key alone is not enough: the peer must be a queue node. Without TLS there
+    /// are no certificates to check, but a node then listens only on loopback.
     #[must_use]
     pub fn may_take_backups(&self) -> bool {
         self.is_queue_node() || !self.has_tls

@@ -81,7 +81,8 @@ impl TrustedProxies {
         client
     }
 
-    /// Consumes the header of the PROXY protocol, if a trusted proxy begins the connection with one.
+    /// Consumes the header of the PROXY protocol, if a trusted proxy begins the connection with
+    /// one.
     pub(crate) async fn read_header(&self, socket: &mut Socket) -> Result<(), Error> {
         if !socket.peer_address().is_some_and(|peer| self.contains(peer.ip())) {
             return Ok(());

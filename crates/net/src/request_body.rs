@@ -8,8 +8,9 @@
 //! All three are charged to a [`Budget`], and fail with a [`BodyError`].
 //!
 //! Behind a load balancer many clients have one address, and so one budget until they have
-//! authenticated. If that budget is exhausted, a new body evicts the oldest unfinished one. This hits
-//! an attacker, whose bodies stay unfinished, and not honest clients, whose bodies arrive at once.
+//! authenticated. If that budget is exhausted, a new body evicts the oldest unfinished one. This
+//! hits an attacker, whose bodies stay unfinished, and not honest clients, whose bodies arrive at
+//! once.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -110,7 +111,8 @@ impl BodyReader {
     /// Reads a body to its end. A body of up to [`SMALL_BODY_BYTES`] is read even if the budget is
     /// exhausted, and `budget` is not called if its size is known.
     ///
-    /// Errors: `TooLarge`, `BudgetExhausted`, and `Incomplete` after a timeout or a broken connection.
+    /// Errors: `TooLarge`, `BudgetExhausted`, and `Incomplete` after a timeout or a broken
+    /// connection.
     pub async fn read(
         &self,
         body: Body,
@@ -177,8 +179,9 @@ impl BodyReader {
         Ok(ChargedBody { bytes: bytes.into(), permit: Some(permit) })
     }
 
-    /// Appends a frame, and evicts older bodies while the budget is exhausted. Fails if this body was
-    /// evicted, or if no older one is left. Evicting only older bodies rules out a deadlock between two.
+    /// Appends a frame, and evicts older bodies while the budget is exhausted. Fails if this body
+    /// was evicted, or if no older one is left. Evicting only older bodies rules out a deadlock
+    /// between two.
     fn append(
         &self,
         partial: &PartialBody,

@@ -141,8 +141,8 @@ impl MessageType {
         Some(decoding)
     }
 
-    /// Adds the fields of one message to `decoding`. Stops at invalid bytes, as the decoder does. Returns
-    /// `None` if the limit of memory or of depth is exceeded.
+    /// Adds the fields of one message to `decoding`. Stops at invalid bytes, as the decoder does.
+    /// Returns `None` if the limit of memory or of depth is exceeded.
     fn add_fields(
         self,
         mut bytes: &[u8],

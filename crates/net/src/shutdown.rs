@@ -70,8 +70,9 @@ impl Shutdown {
         *self.0.phase.borrow() >= Phase::Announced
     }
 
-    /// After the announcement, makes an HTTP response close its connection. A busy client then reconnects
-    /// elsewhere in time, and sends no request on a connection that is just being closed.
+    /// After the announcement, makes an HTTP response close its connection. A busy client then
+    /// reconnects elsewhere in time, and sends no request on a connection that is just being
+    /// closed.
     pub fn mark_response<B>(&self, mut response: Response<B>) -> Response<B> {
         if self.is_announced() {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));

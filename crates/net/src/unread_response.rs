@@ -1,7 +1,7 @@
 //! Limits unread responses: their total size, and how long each of them is kept.
 //!
-//! The bytes of a response own its permit. So in every protocol a response is charged for exactly as
-//! long as it is in memory: until it is written, or its connection ends.
+//! The bytes of a response own its permit. So in every protocol a response is charged for exactly
+//! as long as it is in memory: until it is written, or its connection ends.
 //!
 //! A connection ends if its writes stall. But with HTTP/2 a client can keep its connection alive
 //! without ever opening its flow-control window, so gRPC responses also expire.
@@ -101,8 +101,8 @@ pub struct ResponseLimits {
 }
 
 impl ResponseLimits {
-    /// Charges a response to `budget` until it is read. If the budget is exhausted, a large response
-    /// is replaced by an error.
+    /// Charges a response to `budget` until it is read. If the budget is exhausted, a large
+    /// response is replaced by an error.
     pub async fn buffer(self, response: Response, budget: &Budget) -> Response {
         let Self { timeout, to_status } = self;
         let (parts, mut rest) = response.into_parts();

@@ -1,10 +1,10 @@
 //! The machine time: the clock with which the leader of a shard stamps its log entries. It is the
 //! only time that the replicated state machine sees.
 //!
-//! Message leases, delays and expiries must not end early, even if a leader's clock is wrong. So the
-//! machine time advances with the leader's monotonic clock, and is set only by a majority of the
-//! voters' cluster clocks ([`crate::cluster_clock`]). They are compared before a new leader stamps
-//! its first entry, and whenever its own clock jumps:
+//! Message leases, delays and expiries must not end early, even if a leader's clock is wrong. So
+//! the machine time advances with the leader's monotonic clock, and is set only by a majority of
+//! the voters' cluster clocks ([`crate::cluster_clock`]). They are compared before a new leader
+//! stamps its first entry, and whenever its own clock jumps:
 //!
 //! ```text
 //!  behind a majority                       it steps (jumps) forward at once
@@ -12,8 +12,8 @@
 //!  ahead of a majority                     it runs a tenth slower until the difference is gone
 //!  far ahead of an operator's new time     it is set back
 //! ```
-//! Invariant: while a majority of the clocks is right, the machine time is the true time. It is then
-//! the same in all shards, and a deadline keeps its meaning across restarts and migrations.
+//! Invariant: while a majority of the clocks is right, the machine time is the true time. It is
+//! then the same in all shards, and a deadline keeps its meaning across restarts and migrations.
 
 use std::sync::Arc;
 
@@ -118,8 +118,8 @@ impl ClockState {
         Self { nanos, at: Instant::now(), ahead_nanos: 0, compared: None, announcement: None }
     }
 
-    /// The time to which the clock was set back, if the log does not say so yet. A further comparison finds
-    /// the clock right, but must still announce that.
+    /// The time to which the clock was set back, if the log does not say so yet. A further
+    /// comparison finds the clock right, but must still announce that.
     fn pending_set_back(&self, shard: ShardTime) -> Option<TimestampMs> {
         match self.announcement {
             Some(SystemCommand::AcceptTime { epoch, set_back_to }) if epoch > shard.epoch => {
@@ -257,7 +257,8 @@ impl MachineClock {
             self.cluster_clock.confirm(if trusts_log { before_ms } else { earliest_now_ms });
         }
 
-        // The machine time steps forward. It steps back only if an operator has accepted an earlier time.
+        // The machine time steps forward. It steps back only if an operator has accepted an earlier
+        // time.
         let mut time_ms = before_ms.max(earliest_now_ms);
         let report = self.cluster_clock.report();
         if report.is_news_for(shard.epoch) {

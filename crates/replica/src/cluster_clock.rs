@@ -1,5 +1,5 @@
-//! The cluster time: what a node believes to be the true time. It is the node's system clock, unless that
-//! has made a large step.
+//! The cluster time: what a node believes to be the true time. It is the node's system clock,
+//! unless that has made a large step.
 //!
 //! Nodes usually share one time server, so their system clocks fail together. A step of a month
 //! would expire every message. But a running node knows from its monotonic clock that no month has
@@ -225,9 +225,9 @@ impl ClusterClock {
         system_ms.wrapping_add(state.advance_ms).wrapping_sub(time_ms).cast_signed()
     }
 
-    /// Checks the time of a signature that is verified already. `signed_s`, and the present time that
-    /// `check` gets, are seconds since the Unix epoch. One of the times that a client may have must
-    /// pass. The error is that for the cluster time.
+    /// Checks the time of a signature that is verified already. `signed_s`, and the present time
+    /// that `check` gets, are seconds since the Unix epoch. One of the times that a client may have
+    /// must pass. The error is that for the cluster time.
     pub fn check_signature_time<E>(
         &self,
         signed_s: u64,
@@ -292,7 +292,8 @@ impl ClusterClock {
         let mut passed_ms = whole_ms(state.read_at.elapsed());
         state.read_at += Duration::from_millis(passed_ms);
         if are_far_apart(system_ms, last.system_ms.saturating_add(passed_ms)) {
-            // This is no step if the machine was suspended, which the monotonic clock does not count.
+            // This is no step if the machine was suspended, which the monotonic clock does not
+            // count.
             let suspended_ms = (self.suspended_ms)().max(state.suspended_ms);
             passed_ms += suspended_ms - state.suspended_ms;
             state.suspended_ms = suspended_ms;

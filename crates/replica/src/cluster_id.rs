@@ -1,5 +1,5 @@
-//! The cluster id keeps out the nodes of other clusters, also those of the cluster from whose backup
-//! this one was restored.
+//! The cluster id keeps out the nodes of other clusters, also those of the cluster from whose
+//! backup this one was restored.
 //!
 //! A new cluster gets a random id, and each frame between nodes carries that of its sender. A blank
 //! node, which has no data yet, adopts the id of the cluster that first writes to it. Messages with
@@ -148,8 +148,8 @@ impl ClusterGuard {
         }
     }
 
-    /// Makes a blank node part of a new cluster. Call this before the node stores its first data, so
-    /// that it cannot adopt the id of another cluster later. Another node keeps its id.
+    /// Makes a blank node part of a new cluster. Call this before the node stores its first data,
+    /// so that it cannot adopt the id of another cluster later. Another node keeps its id.
     pub(crate) fn adopt_first_id(&self, id: ClusterId) -> Result<(), ClusterIdError> {
         if self.is_blank() { self.admit(id, true) } else { Ok(()) }
     }

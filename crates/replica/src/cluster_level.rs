@@ -54,7 +54,8 @@ impl ClusterLevel {
         FeatureLevel(self.current.load(Ordering::Acquire))
     }
 
-    /// Records that a replica or another node uses `level`. Fails if this process does not support it.
+    /// Records that a replica or another node uses `level`. Fails if this process does not support
+    /// it.
     pub(crate) fn observe(&self, level: FeatureLevel) -> Result<(), UnsupportedLevel> {
         if level > self.supported {
             return Err(UnsupportedLevel { level, supported: self.supported });

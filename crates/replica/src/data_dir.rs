@@ -73,8 +73,8 @@ pub(crate) fn delete_leftovers(data_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a node blank again whose restore was interrupted while it installed its shards. Such a node has
-/// never voted or served. The marker stays until a restore completes.
+/// Makes a node blank again whose restore was interrupted while it installed its shards. Such a
+/// node has never voted or served. The marker stays until a restore completes.
 pub(crate) fn undo_interrupted_restore(data_dir: &Path) -> io::Result<()> {
     if !data_dir.join(RESTORING).try_exists()? {
         return Ok(());
@@ -92,7 +92,8 @@ pub(crate) fn undo_interrupted_restore(data_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Fails if a restore has begun and not ended. The node would otherwise start without the backup's data.
+/// Fails if a restore has begun and not ended. The node would otherwise start without the backup's
+/// data.
 pub(crate) fn check_no_restore_pending(data_dir: &Path) -> Result<(), StartError> {
     if data_dir.join(RESTORING).try_exists()? || data_dir.join(STAGING).try_exists()? {
         return Err(StartError::RestoreIncomplete);

@@ -135,7 +135,8 @@ impl DiskMonitor {
 
     fn record_probe(&self, began: Instant, has_failed: bool) {
         let mut readings = self.readings.lock();
-        // A failed write counts as a hanging one, except on a full disk, where it is no further fault.
+        // A failed write counts as a hanging one, except on a full disk, where it is no further
+        // fault.
         readings.last_duration = if has_failed && !readings.space.is_nearly_full() {
             self.timers.hanging_after()
         } else {

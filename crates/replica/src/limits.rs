@@ -19,10 +19,11 @@ pub const MAX_NODE_ADDRESS_BYTES: usize = 256;
 pub const MAX_APPEND_BYTES: usize = 128 * 1024;
 /// Bytes of one message of the replication protocol.
 pub const MAX_MESSAGE_BYTES: usize = 40 * 1024 * 1024;
-/// Entries and snapshots travel in HTTP/2 frames of at most this size. Only whole frames count as progress.
+/// Entries and snapshots travel in HTTP/2 frames of at most this size. Only whole frames count as
+/// progress.
 pub const MAX_STREAM_FRAME_BYTES: usize = 32 * 1024;
-/// Time from the first to the last byte of a message of the replication protocol. It is enough for the
-/// largest one at 100 kB/s. Pings notice a dead peer far sooner.
+/// Time from the first to the last byte of a message of the replication protocol. It is enough for
+/// the largest one at 100 kB/s. Pings notice a dead peer far sooner.
 pub const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// Bytes of partly received messages from one peer. Without TLS all peers count as one.
 pub const MAX_PEER_BUFFER_BYTES: usize = 512 * 1024 * 1024;
@@ -55,8 +56,8 @@ pub const MAX_SPARE_SEGMENTS: usize = 4;
 pub const MIN_GC_SEGMENTS: u64 = 16;
 /// Bytes that garbage collection copies after each write. The last entry can exceed it.
 pub const GC_STEP_BYTES: usize = 1024 * 1024;
-/// The size of the tail cache, which contains the newest entries of all shards of a process. Entries
-/// that are not synced yet can exceed it.
+/// The size of the tail cache, which contains the newest entries of all shards of a process.
+/// Entries that are not synced yet can exceed it.
 pub const TAIL_CACHE_BYTES: usize = 8 * 1024 * 1024;
 /// Bytes of the tail cache that each shard may keep even if the cache is full or the shard is idle.
 pub const MIN_TAIL_CACHE_SHARE_BYTES: usize = 1024 * 1024;
@@ -141,8 +142,8 @@ pub const DISK_SPACE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The largest step of a system clock that a running cluster follows.
 pub const MAX_CLOCK_STEP_MS: u64 = 60_000;
-/// If a shard's time jumps by more than this while no node was running, expiry is suspended until an
-/// operator resumes it.
+/// If a shard's time jumps by more than this while no node was running, expiry is suspended until
+/// an operator resumes it.
 pub const MAX_UNMEASURED_JUMP_MS: u64 = 60 * 60_000;
 /// An idle shard writes an entry this often, so that its log shows until when it was running.
 pub const KEEP_ALIVE_INTERVAL_MS: u64 = 5 * 60_000;
@@ -178,7 +179,8 @@ pub const MAX_SMALL_BODY_BYTES: usize = 128;
 pub const RELOCATION_BATCH_BYTES: usize = 1024 * 1024;
 /// Bodies that are relocated in one batch. A flush of the rows waits until the batch ends.
 pub const RELOCATION_BATCH_BODIES: usize = 512;
-/// The shortest time between two attempts to free the space of deleted bodies, while there is enough.
+/// The shortest time between two attempts to free the space of deleted bodies, while there is
+/// enough.
 pub const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest pause between two batches of a relocation.
 pub const MAX_RELOCATION_PAUSE: Duration = Duration::from_millis(50);
@@ -220,8 +222,8 @@ pub const OUTBOX_STREAMS_AT_ONCE: usize = 8;
 pub const MAX_MEMTABLE_BYTES: usize = 16 * 1024 * 1024;
 /// The flush threshold while all memtables of the process together exceed twice the usual one.
 pub const MIN_MEMTABLE_BYTES: usize = 256 * 1024;
-/// Consecutive tombstones from which a scan remembers their range as a gap, so that later scans jump
-/// over it. A jump costs about as much as passing this many.
+/// Consecutive tombstones from which a scan remembers their range as a gap, so that later scans
+/// jump over it. A jump costs about as much as passing this many.
 pub const MIN_GAP_TOMBSTONES: u64 = 16;
 /// Gaps that a shard remembers, about 150 bytes each. A queue needs up to three. At the limit all
 /// are forgotten, and scans find those again that they need.

@@ -150,8 +150,9 @@ pub struct RaftNode {
 }
 
 impl RaftNode {
-    /// Locks the data directory and opens the log. Must be called within a tokio runtime. Fails if the
-    /// directory is in use, damaged, of another node, or of a format that this build does not read.
+    /// Locks the data directory and opens the log. Must be called within a tokio runtime. Fails if
+    /// the directory is in use, damaged, of another node, or of a format that this build does not
+    /// read.
     pub fn open(config: RaftNodeConfig) -> Result<Self, StartError> {
         Self::open_on(Volume::of(&config.data_dir), config)
     }
@@ -339,7 +340,8 @@ impl RaftNode {
         }
     }
 
-    /// Makes the replicas that open from now on run no timers before [`RaftGroup::set_timer_source`].
+    /// Makes the replicas that open from now on run no timers before
+    /// [`RaftGroup::set_timer_source`].
     pub fn expect_timer_sources(&self) {
         self.expects_timer_sources.store(true, Ordering::Relaxed);
     }
@@ -504,8 +506,8 @@ impl RaftNode {
         self.metadata.started.elapsed()
     }
 
-    /// The applied index of a shard, and the hash of all its rows at that index. Fails with `NotOpen` if this
-    /// node has no replica of the shard, as the other operations on one shard do.
+    /// The applied index of a shard, and the hash of all its rows at that index. Fails with
+    /// `NotOpen` if this node has no replica of the shard, as the other operations on one shard do.
     pub fn state_hash(&self, id: ShardId) -> Result<(u64, Bytes), ShardError> {
         self.shards.find(id)?.state_hash()
     }

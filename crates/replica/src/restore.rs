@@ -1,9 +1,9 @@
 //! Restores a backup into a blank node, which is one without data.
 //!
-//! All shards are first written to a staging directory and checked, as received snapshots are. After a
-//! restart, staging resumes where it was. Then each shard is installed, and gets the members of the new
-//! cluster. If this second, short step is interrupted, the next start undoes it, and loads the installed
-//! shards again.
+//! All shards are first written to a staging directory and checked, as received snapshots are.
+//! After a restart, staging resumes where it was. Then each shard is installed, and gets the
+//! members of the new cluster. If this second, short step is interrupted, the next start undoes it,
+//! and loads the installed shards again.
 //!
 //! The shards are assigned to the nodes from scratch. The nodes cannot talk to each other yet, so
 //! each one computes the placement from the zones that the backup records for the node ids. They
@@ -11,8 +11,8 @@
 //!
 //! All shards of a backup were exported at one instant, so the records that they send to each other
 //! through their outboxes are neither lost nor duplicated. A shard that the backup has only from an
-//! earlier instant continues as a recovered one. All stay suspended until an operator activates them; see
-//! [`tercet_machine::RecoveryState`].
+//! earlier instant continues as a recovered one. All stay suspended until an operator activates
+//! them; see [`tercet_machine::RecoveryState`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -120,8 +120,8 @@ impl RaftNode {
             && self.stored_shards().is_ok_and(|shards| shards.is_empty())
     }
 
-    /// The id of the backup that was restored, a space, and the time of that in milliseconds since the Unix
-    /// epoch. `None` if this node was not restored.
+    /// The id of the backup that was restored, a space, and the time of that in milliseconds since
+    /// the Unix epoch. `None` if this node was not restored.
     ///
     /// # Errors
     /// Fails if the file `RESTORED` is damaged or cannot be read.
@@ -302,8 +302,8 @@ async fn load(shard: &ShardBackup, mut staged: StagedSnapshot) -> Result<PathBuf
     }
 }
 
-/// Verifies the files of one shard of a backup against the checksums that were made when the node wrote
-/// them. `scratch` is an empty directory for a few small files.
+/// Verifies the files of one shard of a backup against the checksums that were made when the node
+/// wrote them. `scratch` is an empty directory for a few small files.
 ///
 /// # Errors
 /// `InvalidData` if the backup is damaged. Errors of `pieces` and of `scratch` are passed on.
@@ -315,8 +315,8 @@ pub async fn verify_backup_files(mut pieces: FilePieces, scratch: PathBuf) -> io
     check.finish()
 }
 
-/// The rows and bodies of one shard of a backup, without a node. They are kept in the empty directory
-/// `scratch`, which the caller deletes afterwards. Blocks.
+/// The rows and bodies of one shard of a backup, without a node. They are kept in the empty
+/// directory `scratch`, which the caller deletes afterwards. Blocks.
 ///
 /// # Errors
 /// `Restore` if the backup is damaged or cannot be read, and `DataDir` if `scratch` cannot be

@@ -4,9 +4,10 @@
 //! Otherwise damage to a message would be found only when the message is read. That may be a month
 //! later, when its other two copies may be lost too.
 //!
-//! One pass reads the segments of the log, and then the files of each shard's row store. If a log entry
-//! is damaged, the damaged bodies in it are fetched from other replicas, and the log is purged up to that
-//! entry. If a file of the row store is damaged, the replica gets a snapshot from another one.
+//! One pass reads the segments of the log, and then the files of each shard's row store. If a log
+//! entry is damaged, the damaged bodies in it are fetched from other replicas, and the log is
+//! purged up to that entry. If a file of the row store is damaged, the replica gets a snapshot from
+//! another one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -57,7 +58,8 @@ impl ScrubSchedule {
 pub struct ScrubStats {
     /// Bytes read.
     pub bytes: u64,
-    /// How often damage was found, by the scrub or by a read. The same damage can count several times.
+    /// How often damage was found, by the scrub or by a read. The same damage can count several
+    /// times.
     pub damaged: u64,
     /// When the last pass ended, in milliseconds since the Unix epoch. It is 0 until the first pass
     /// ends.

@@ -20,8 +20,9 @@
 //! remembers the current value. So a refused directory, or a copy that runs beside its original,
 //! never reaches the counter that its peers expect.
 //!
-//! A recovery *gives up* the nodes that are lost: their peers remember the highest counter for them.
-//! So such a node is refused when it returns, and stops when it first reaches one of its peers.
+//! A recovery *gives up* the nodes that are lost: their peers remember the highest counter for
+//! them. So such a node is refused when it returns, and stops when it first reaches one of its
+//! peers.
 //!
 //! A caller may belong to another cluster, because addresses are reused and all clusters have
 //! similar node ids. So an unknown caller must not be able to stop a node. A node stops only if a

@@ -57,8 +57,8 @@ impl RaftTimers {
         Duration::from_millis(self.min_election_ms)
     }
 
-    /// A member has caught up if it stores within this time all that the leader has. By default that
-    /// is about a second.
+    /// A member has caught up if it stores within this time all that the leader has. By default
+    /// that is about a second.
     pub(crate) const fn catch_up_round(self) -> Duration {
         Duration::from_millis(5 * self.min_election_ms / 2)
     }

@@ -125,8 +125,8 @@ impl VolumeSpace {
         self.free_bytes.saturating_sub(reserve / 2)
     }
 
-    /// As [`Self::snapshot_room`], once these bytes of rows and of the log are freed. The log keeps its newest
-    /// entries, and whole segments.
+    /// As [`Self::snapshot_room`], once these bytes of rows and of the log are freed. The log keeps
+    /// its newest entries, and whole segments.
     pub(crate) fn snapshot_room_without(&self, rows_bytes: u64, log_bytes: u64) -> u64 {
         let tail = CATCH_UP_BYTES.max(self.segment_bytes())
             + MAX_SPARE_SEGMENTS as u64 * self.segment_bytes();

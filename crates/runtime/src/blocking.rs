@@ -29,8 +29,8 @@ pub fn run_in_background(work: impl FnOnce() + Send + 'static) {
     }
 }
 
-/// Whether this process is simulated. It then has no second thread, so blocking work cannot wait for
-/// async tasks.
+/// Whether this process is simulated. It then has no second thread, so blocking work cannot wait
+/// for async tasks.
 #[cfg(feature = "simulation")]
 #[must_use]
 pub fn is_simulated() -> bool {
@@ -44,7 +44,8 @@ pub const fn is_simulated() -> bool {
     false
 }
 
-/// As [`run_blocking`], but `work` may wait for async tasks, except in a simulation ([`is_simulated`]).
+/// As [`run_blocking`], but `work` may wait for async tasks, except in a simulation
+/// ([`is_simulated`]).
 ///
 /// Fails if `work` panics, or if the runtime stops. In a simulation the panic reaches the caller.
 pub async fn run_on_thread<T: Send + 'static>(

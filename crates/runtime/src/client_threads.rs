@@ -1,7 +1,7 @@
 //! Threads that serve clients, separate from those that replicate.
 //!
-//! A write passes through the run queues of its nodes about ten times before it is committed. In one
-//! runtime, each of those steps would wait behind all requests that have arrived meanwhile.
+//! A write passes through the run queues of its nodes about ten times before it is committed. In
+//! one runtime, each of those steps would wait behind all requests that have arrived meanwhile.
 
 use std::io;
 
@@ -40,8 +40,8 @@ impl ClientThreads {
         }
     }
 
-    /// Runs `future` on these threads, and cancels it if the returned future is dropped. Returns `None` if
-    /// it panics.
+    /// Runs `future` on these threads, and cancels it if the returned future is dropped. Returns
+    /// `None` if it panics.
     pub async fn run<F>(&self, future: F) -> Option<F::Output>
     where
         F: Future + Send + 'static,

@@ -1,8 +1,8 @@
 //! Threads for computations that clients cause, such as filters and signatures.
 //!
-//! They are separate from tokio's threads for blocking work, which storage needs. Each party is charged
-//! for the time that its jobs take, and the party with the least charge is next. Source: start-time
-//! fair queuing (Goyal, Vin and Cheng, 1996).
+//! They are separate from tokio's threads for blocking work, which storage needs. Each party is
+//! charged for the time that its jobs take, and the party with the least charge is next. Source:
+//! start-time fair queuing (Goyal, Vin and Cheng, 1996).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -84,7 +84,8 @@ impl FairPool {
         result.await.ok()
     }
 
-    /// The number of a party's jobs that have not begun, including those whose futures were dropped.
+    /// The number of a party's jobs that have not begun, including those whose futures were
+    /// dropped.
     #[must_use]
     pub fn waiting(&self, party: &str) -> usize {
         self.shared.jobs.lock().parties.get(party).map_or(0, |party| party.waiting.len())
@@ -153,8 +154,8 @@ impl Jobs {
             party.charge += took;
         });
 
-        // Forget idle parties once their charge no longer matters: the others have caught up with it, or
-        // nobody has a job.
+        // Forget idle parties once their charge no longer matters: the others have caught up with
+        // it, or nobody has a job.
         let is_contended = self.idle.len() < self.parties.len();
         while self
             .idle

@@ -21,8 +21,8 @@ pub(crate) const MAX_TEXT_BYTES: usize = 1_024;
 /// The details of a change or a read are shortened to this length. No valid request reaches it.
 const MAX_DETAILS_BYTES: usize = 1024 * 1024;
 const WINDOW: Duration = Duration::from_secs(60);
-/// The maximum numbers of distinct failures in one window. The first is for one caller or address. The
-/// second applies once to all authenticated callers, and once to all others.
+/// The maximum numbers of distinct failures in one window. The first is for one caller or address.
+/// The second applies once to all authenticated callers, and once to all others.
 const MAX_FAILURES_PER_SOURCE: usize = 100;
 const MAX_FAILURES: usize = 2_000;
 /// Distinct reads that a window remembers. Further ones are logged each time.
@@ -36,8 +36,8 @@ pub fn failed_authentications() -> u64 {
     FAILED_AUTHENTICATIONS.load(Ordering::Relaxed)
 }
 
-/// Cuts a text to `max_bytes`, and appends a note if it does. The note has a hash of the rest, so that
-/// different texts stay different.
+/// Cuts a text to `max_bytes`, and appends a note if it does. The note has a hash of the rest, so
+/// that different texts stay different.
 pub(crate) fn shorten(text: &mut String, max_bytes: usize) {
     if text.len() <= max_bytes {
         return;
@@ -173,8 +173,8 @@ impl Window {
         Some(event)
     }
 
-    /// Counts a failure that is new in this window. Beyond a limit, it is replaced by an event with the
-    /// outcome `suppressed`, so that further failures count as repeats of that.
+    /// Counts a failure that is new in this window. Beyond a limit, it is replaced by an event with
+    /// the outcome `suppressed`, so that further failures count as repeats of that.
     fn count_failure(&mut self, event: AuditEvent, kind: AuditKind) -> AuditEvent {
         let suppressed = AuditEvent { outcome: "suppressed", ..AuditEvent::default() };
         let count = self.by_kind.entry(kind).or_default();

@@ -59,7 +59,8 @@ impl AuditFields {
         ids
     }
 
-    /// Finds the descriptor by the name of the Rust type, whose modules follow its protobuf package.
+    /// Finds the descriptor by the name of the Rust type, whose modules follow its protobuf
+    /// package.
     fn decode(&self, rust_type: &str, bytes: &[u8]) -> Option<DynamicMessage> {
         let name = rust_type.replacen("_proto::", ".", 1).replace("::", ".");
         DynamicMessage::decode(self.0.get_message_by_name(&name)?, bytes).ok()

@@ -77,8 +77,8 @@ pub struct FailedCall<'a> {
 impl FailedCall<'_> {
     /// Counts the call, and logs it unless many others have just failed.
     pub fn log(&self) {
-        // The service and then its protocol both report a failure, on the same thread and with no await in
-        // between. The second report is skipped, because it lacks the queue.
+        // The service and then its protocol both report a failure, on the same thread and with no
+        // await in between. The second report is skipped, because it lacks the queue.
         let is_same_call = LAST_CALL.replace(Some(self.id)) == Some(self.id);
         if is_same_call && self.queue.is_none() {
             return;

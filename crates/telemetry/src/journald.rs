@@ -1,4 +1,5 @@
-//! Gives the lines of the log their priorities in journald. Source: sd-daemon(3) and systemd.exec(5).
+//! Gives the lines of the log their priorities in journald. Source: sd-daemon(3) and
+//! systemd.exec(5).
 
 use std::fs::File;
 use std::os::fd::AsFd as _;

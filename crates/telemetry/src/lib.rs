@@ -1,4 +1,5 @@
-//! Logging, trace export and the page of metrics, shared by the queue server and the payment server.
+//! Logging, trace export and the page of metrics, shared by the queue server and the payment
+//! server.
 //!
 //! ```text
 //!  events ──> RUST_LOG filter ──> stderr, as text or JSON

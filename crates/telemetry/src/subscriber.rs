@@ -233,8 +233,9 @@ where
     }
 }
 
-/// A format that adds the priority for journald. It writes nothing for the events that [`is_stop_error`]
-/// selects. `RUST_LOG` cannot select them, because their modules also log real errors.
+/// A format that adds the priority for journald. It writes nothing for the events that
+/// [`is_stop_error`] selects. `RUST_LOG` cannot select them, because their modules also log real
+/// errors.
 struct LineFormat<F>(F);
 
 impl<S, N, F> FormatEvent<S, N> for LineFormat<F>

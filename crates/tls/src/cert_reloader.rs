@@ -100,8 +100,8 @@ pub struct CertStatus {
     pub reload_error: Option<String>,
 }
 
-/// The seconds that a certificate has left by the system clock, or 0 if it has expired. `expiry_s` is in
-/// seconds since the Unix epoch.
+/// The seconds that a certificate has left by the system clock, or 0 if it has expired. `expiry_s`
+/// is in seconds since the Unix epoch.
 #[must_use]
 pub fn seconds_until(expiry_s: u64) -> u64 {
     expiry_s.saturating_sub(UnixTime::now().as_secs())

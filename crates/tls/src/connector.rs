@@ -31,7 +31,8 @@ use crate::protocol::Protocol;
 /// Size of the buffer for the server's first bytes.
 const HEAD_BYTES: usize = 1024;
 
-/// A failed TLS handshake. [`Connector::stream`] returns it inside an [`Error`], where `get_ref` finds it.
+/// A failed TLS handshake. [`Connector::stream`] returns it inside an [`Error`], where `get_ref`
+/// finds it.
 #[derive(Debug, thiserror::Error)]
 #[error("TLS with {address}: {reason}")]
 pub struct HandshakeError {
@@ -70,8 +71,8 @@ impl Connector {
         Self { dialer: Some(dialer), ..self }
     }
 
-    /// A connector that calls `observer` with the address of each server and the names in its certificate,
-    /// before the connection is used.
+    /// A connector that calls `observer` with the address of each server and the names in its
+    /// certificate, before the connection is used.
     #[must_use]
     pub fn with_observer(self, observer: fn(&str, &[CertName])) -> Self {
         Self { observer: Some(observer), ..self }

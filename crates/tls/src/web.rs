@@ -58,7 +58,8 @@ pub enum WebCertificateError {
     /// The text has no certificate.
     #[error("it has no certificate in the format PEM")]
     NoCertificate,
-    /// The text has no private key. The parser's error is left out, because it could contain a part of one.
+    /// The text has no private key. The parser's error is left out, because it could contain a part
+    /// of one.
     #[error("it has no private key")]
     NoPrivateKey,
     /// The key belongs to another certificate.
@@ -122,8 +123,9 @@ fn trusting(roots: RootCertStore) -> Result<ClientConfig, WebClientError> {
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// The settings of a client for health checks, which must send nothing secret. It checks the name and
-/// the expiry of the certificate. It does not check the authority, which perhaps only the real clients know.
+/// The settings of a client for health checks, which must send nothing secret. It checks the name
+/// and the expiry of the certificate. It does not check the authority, which perhaps only the real
+/// clients know.
 ///
 /// Errors: `Unsupported`.
 pub fn probe_client_config() -> Result<ClientConfig, WebClientError> {

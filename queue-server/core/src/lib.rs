@@ -6,8 +6,9 @@
 //!
 //! The glossary in `ARCHITECTURE.md` defines the terms.
 //!
-//! A module imports only from those below it, and the methods of a type stand in the module that defines it.
-//! So no call runs upwards. Each type in the middle column keeps its fields to its module.
+//! A module imports only from those below it, and the methods of a type stand in the module that
+//! defines it. So no call runs upwards. Each type in the middle column keeps its fields to its
+//! module.
 //!
 //! | module | state | contents |
 //! |---|---|---|

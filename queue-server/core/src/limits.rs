@@ -15,7 +15,8 @@ pub const MAX_TOPICS: usize = 1_000;
 pub const MAX_SUBSCRIPTIONS_PER_TOPIC: usize = 500;
 /// Subscriptions of one topic that one guest has: a subscriber who does not manage the topic.
 pub const MAX_GUEST_SUBSCRIPTIONS: usize = 50;
-/// All guests of a topic together may have this many times the subscriptions and comparisons of one.
+/// All guests of a topic together may have this many times the subscriptions and comparisons of
+/// one.
 pub const GUEST_SHARES: usize = 2;
 /// Subscriptions of one shard: each has a queue.
 pub const MAX_SUBSCRIPTIONS: usize = 10_000;
@@ -56,7 +57,8 @@ pub const DELIVERY_BITS: u32 = 44;
 /// ids divided by this number: about four billion for the message ids of a queue. Repeated restores
 /// therefore never exhaust the ids.
 pub const ID_SKIP_DIVISOR: u64 = 16;
-/// After the recovery of a shard, a message in transit waits this long for an answer that may be lost.
+/// After the recovery of a shard, a message in transit waits this long for an answer that may be
+/// lost.
 pub const DOUBTFUL_TRANSIT_MS: u32 = 60_000;
 /// Bits of the lane in a position.
 pub const LANE_BITS: u32 = 25;
@@ -64,8 +66,8 @@ pub const LANE_BITS: u32 = 25;
 pub const LANE_NUMBER_BITS: u32 = 39;
 /// Lanes of all queues of a shard together, besides their default lanes: 40 to 70 bytes
 /// of memory each. Each combination of priority, tenant and message group that has messages needs
-/// one. A unique key counts as one, and so does a tenant with a delivery in the current period of its
-/// rate. A single queue can use at most half of the lanes that the others leave.
+/// one. A unique key counts as one, and so does a tenant with a delivery in the current period of
+/// its rate. A single queue can use at most half of the lanes that the others leave.
 pub const MAX_LANES: u64 = 32_000_000;
 /// Lanes that one step changes, of work that concerns all lanes of a queue: erasing after a purge,
 /// and resuming after a migration.
@@ -87,7 +89,8 @@ pub const IDEMPOTENCY_WINDOW_S: u32 = 300;
 /// The longest window of a key that is found by an index in memory. It covers all keys of SQS.
 /// Units: seconds.
 pub const MAX_INDEXED_WINDOW_S: u32 = IDEMPOTENCY_WINDOW_S;
-/// No more keys are appended to a row of deduplication ids and idempotency keys once it has this size.
+/// No more keys are appended to a row of deduplication ids and idempotency keys once it has this
+/// size.
 pub const DEDUP_PACK_BYTES: usize = 2_048;
 /// Ended deduplication ids and idempotency keys are deleted together at multiples of this time.
 /// Otherwise each send would later cause a tick of its own.
@@ -165,8 +168,9 @@ pub const TENANT_LIMITS_BYTES: usize = 128;
 pub const MAX_TENANT_OVERRIDES: usize = 100;
 /// All overrides of one queue, which has seven attributes that can be overridden.
 pub const MAX_OVERRIDES: usize = MAX_TENANT_OVERRIDES + 7;
-/// A subscription with a dead-letter queue gives its messages up when this many attempts in a row have
-/// not found its queue. The first ones make the directory say whether the queue is in another shard.
+/// A subscription with a dead-letter queue gives its messages up when this many attempts in a row
+/// have not found its queue. The first ones make the directory say whether the queue is in another
+/// shard.
 pub const MAX_MISSING_ENDPOINT_ATTEMPTS: u32 = 3;
 /// The retention is divided into this many parts. In the last one, a message is about to expire.
 pub const RETENTION_PARTS: u64 = 4;
@@ -216,7 +220,8 @@ pub const MAX_FILTER_KEYS: usize = 5;
 pub const MAX_FILTER_PATH_BYTES: usize = 1_024;
 /// Combinations of values in a filter policy (SNS: the same).
 pub const MAX_FILTER_COMPLEXITY: usize = 150;
-/// Comparisons of a filter policy. All exact values of a key are one, and each other pattern is one.
+/// Comparisons of a filter policy. All exact values of a key are one, and each other pattern is
+/// one.
 pub const MAX_FILTER_COMPARISONS: usize = 150;
 /// Ignoring the case of a value costs as much as this many comparisons.
 pub(crate) const LOWER_CASE_COMPARISONS: usize = 15;
@@ -234,7 +239,8 @@ pub const MAX_GUEST_FILTER_STEPS: usize = MAX_FILTER_STEPS / 8;
 pub const FILTER_BYTES_PER_STEP: usize = 16;
 /// Bytes of the URL of a subscription.
 pub const MAX_URL_BYTES: usize = 2_048;
-/// Bytes that one publish writes: each message once for each matching subscription, except those of guests.
+/// Bytes that one publish writes: each message once for each matching subscription, except those of
+/// guests.
 pub const MAX_PUBLISH_BYTES: usize = 64 * 1024 * 1024;
 /// Copies that one publish makes.
 pub const MAX_PUBLISH_COPIES: usize = 16_384;
@@ -253,7 +259,8 @@ pub const DECAY_RETRIES: u32 = 176;
 /// If the target queue of a subscription is missing or full, forwarding is retried after 1 s, 2 s,
 /// 4 s and so on, up to this.
 pub const MAX_FORWARD_RETRY_MS: u64 = 60_000;
-/// The same if a quota is exceeded. It is shorter, since that ends as soon as the subscriber's workers catch up.
+/// The same if a quota is exceeded. It is shorter, since that ends as soon as the subscriber's
+/// workers catch up.
 pub(crate) const MAX_QUOTA_RETRY_MS: u64 = 4_000;
 /// How long pushes are also signed with the previous secret after a rotation, so that subscribers
 /// have time to switch.
@@ -271,8 +278,8 @@ pub const MAX_REDRIVE_RATE: u32 = 100_000;
 pub const REDRIVE_POLL_MS: u64 = 1_000;
 /// Delay after which a redrive tries again if its target is missing or full.
 pub const REDRIVE_RETRY_MS: u64 = 5_000;
-/// Outgoing migrations of one shard, each with the attributes of its queue. Finished ones count, since
-/// they stay as redirects to the new shard until their queues are deleted.
+/// Outgoing migrations of one shard, each with the attributes of its queue. Finished ones count,
+/// since they stay as redirects to the new shard until their queues are deleted.
 pub const MAX_MIGRATIONS: usize = 10_000;
 /// Messages that one step of a migration sends.
 pub const MAX_MIGRATION_MESSAGES: usize = 128;
@@ -330,8 +337,8 @@ pub const MAX_TRACE_EVENTS: usize = 1_000;
 pub const MAX_SEARCH_ROWS: usize = 1_000;
 /// Bytes of bodies that one search reads.
 pub const MAX_SEARCH_BODY_BYTES: usize = 16 * 1024 * 1024;
-/// A page of a search ends at this many bytes of bodies and headers. With its last message, it still fits
-/// into the 4 MiB that gRPC's stubs accept.
+/// A page of a search ends at this many bytes of bodies and headers. With its last message, it
+/// still fits into the 4 MiB that gRPC's stubs accept.
 pub const FULL_SEARCH_PAGE_BYTES: usize = 2 * 1024 * 1024;
 /// Bytes of the search text.
 pub const MAX_SEARCH_TEXT_BYTES: usize = 256;
@@ -390,10 +397,11 @@ pub const MAX_ERASED_MESSAGES: usize = 1_024;
 /// Bytes of the bodies that one tick sends to other shards. The last body may exceed
 /// the limit.
 pub const MAX_TICK_BYTES: usize = 4 * 1024 * 1024;
-/// The same for the bodies that a tick omits, because it contains them already. If the copies are rejected,
-/// each comes back with its own.
+/// The same for the bodies that a tick omits, because it contains them already. If the copies are
+/// rejected, each comes back with its own.
 pub const MAX_TICK_SHARED_BYTES: usize = 32 * 1024 * 1024;
-/// Bytes of an outbox record with the copies of a topic. The largest body leaves room for many rows.
+/// Bytes of an outbox record with the copies of a topic. The largest body leaves room for many
+/// rows.
 pub const MAX_FAN_OUT_RECORD_BYTES: usize = 1536 * 1024;
 /// Messages of one queue on their way to other shards. Further ones wait in the queue.
 pub const MAX_IN_TRANSIT: usize = 10_000;

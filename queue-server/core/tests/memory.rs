@@ -171,7 +171,8 @@ impl RunningQueue {
     }
 
     /// Acks `count` messages in a random order and sends as many. The new lanes reuse the numbers
-    /// of the old ones, so that neighbouring lanes differ as they do in a queue with a long history.
+    /// of the old ones, so that neighbouring lanes differ as they do in a queue with a long
+    /// history.
     fn scatter(&mut self, count: usize) {
         let mut receipts = Vec::new();
         while receipts.len() < count {
@@ -187,8 +188,8 @@ impl RunningQueue {
     }
 }
 
-/// Checks the peak of the memory while a queue is filled with `count` messages, and the memory after
-/// `scattered` of them were replaced.
+/// Checks the peak of the memory while a queue is filled with `count` messages, and the memory
+/// after `scattered` of them were replaced.
 fn check_running(
     (what, make, max_bytes): (&str, fn(String, u64) -> NewMessage, usize),
     count: usize,

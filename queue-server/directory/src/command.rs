@@ -104,8 +104,8 @@ pub enum DirectoryCommand {
     /// the stored one. Reply: `Done`. Refuses: `DataKeysChanged`, `TooManyDataKeys`.
     #[bilrost(12)]
     SetDataKeys(WrappedKeys),
-    /// Stores what the policy of a queue or topic denies to calls without TLS, so that each node can check
-    /// it. Reply: `Done`.
+    /// Stores what the policy of a queue or topic denies to calls without TLS, so that each node
+    /// can check it. Reply: `Done`.
     #[bilrost(tag(13), message)]
     RequireTls {
         /// What the name belongs to.

@@ -32,7 +32,8 @@ pub struct WrappedKeys {
     /// The oldest first. New data is sealed with the last one.
     #[bilrost(2)]
     pub keys: Vec<WrappedKey>,
-    /// The key that signs the notifications of SNS, once one was needed. One of the data keys seals it.
+    /// The key that signs the notifications of SNS, once one was needed. One of the data keys seals
+    /// it.
     #[bilrost(3)]
     pub signing_key: Option<EncryptedSecret>,
 }

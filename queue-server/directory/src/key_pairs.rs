@@ -34,7 +34,8 @@ pub enum Permission {
     Send = 1,
     /// Receive messages, and ack, extend or nack them.
     Receive = 2,
-    /// Create, change, delete, purge, rewind, and look at messages. It includes `Subscribe` and `Operate`.
+    /// Create, change, delete, purge, rewind, and look at messages. It includes `Subscribe` and
+    /// `Operate`.
     Manage = 4,
     /// See settings and counts, but no message. Every other permission includes this one.
     Read = 8,
@@ -176,8 +177,8 @@ impl KeyPair {
         self.changed_by.push(by.credential);
     }
 
-    /// Replaces the secret. A rotation may be retried because its reply was lost, so the former secrets stay
-    /// valid too, but for no longer than `overlap_ms`. Refuses: `TooManySecrets`.
+    /// Replaces the secret. A rotation may be retried because its reply was lost, so the former
+    /// secrets stay valid too, but for no longer than `overlap_ms`. Refuses: `TooManySecrets`.
     fn rotate(
         &mut self,
         now: TimestampMs,
@@ -300,7 +301,8 @@ pub enum KeyCommand {
         #[bilrost(2)]
         with_former: Vec<String>,
     },
-    /// Creates a role. The other commands treat it as a pair. Refuses: `RoleInvalid`, and as `Create`.
+    /// Creates a role. The other commands treat it as a pair. Refuses: `RoleInvalid`, and as
+    /// `Create`.
     #[bilrost(tag(8), message)]
     CreateRole {
         /// `role/` and its name.
@@ -400,7 +402,8 @@ impl KeyPairs {
         Ok(Self(pairs))
     }
 
-    /// Corrects the rotations that happened at a wrong time, so that their former secrets do not stay valid.
+    /// Corrects the rotations that happened at a wrong time, so that their former secrets do not
+    /// stay valid.
     pub(crate) fn set_time_back(&mut self, now: TimestampMs, set_back_ms: u64, rows: &mut Rows) {
         for pair in self.0.values_mut().filter(|pair| pair.rotated > now) {
             pair.rotated = now;

@@ -42,7 +42,8 @@ const DIRECTORY_ROW: u8 = 0x24;
 struct NameRow {
     #[bilrost(1)]
     location: QueueLocation,
-    /// The token of the first assignment. Lower revisions belong to an earlier queue with this name.
+    /// The token of the first assignment. Lower revisions belong to an earlier queue with this
+    /// name.
     #[bilrost(2)]
     first_token: u64,
     /// The token of the latest assignment.
@@ -144,8 +145,8 @@ impl Locations {
 }
 
 impl DirectoryMachine {
-    /// A random number that is drawn with the first name. It distinguishes the messages of this cluster
-    /// from those of others.
+    /// A random number that is drawn with the first name. It distinguishes the messages of this
+    /// cluster from those of others.
     #[must_use]
     pub const fn cluster_id(&self) -> Option<u64> {
         self.row.cluster_id
@@ -476,8 +477,8 @@ impl DirectoryMachine {
                 self.put_name(NameKind::Queue, name, NameRow { location, ..row }, rows);
             }
             Some(row) if row.first_token <= location.revision => {}
-            // The queue has migrated again, and its name was freed before this report arrived. The shard
-            // may have been unknown then, and its redirect may have failed a check since.
+            // The queue has migrated again, and its name was freed before this report arrived. The
+            // shard may have been unknown then, and its redirect may have failed a check since.
             row => {
                 let revision = row.map_or(self.row.last_revision, |row| row.first_token);
                 FromDirectory::Freed { name: name.to_owned(), token: 0, revision }
@@ -487,8 +488,8 @@ impl DirectoryMachine {
         }
     }
 
-    /// Learns again of a queue or topic whose assignment, migration or deletion may have been lost. A
-    /// name that was assigned since the question (`asked`) keeps its new shard.
+    /// Learns again of a queue or topic whose assignment, migration or deletion may have been lost.
+    /// A name that was assigned since the question (`asked`) keeps its new shard.
     fn record_existing(
         &mut self,
         now: TimestampMs,

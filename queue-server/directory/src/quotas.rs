@@ -23,7 +23,8 @@ pub struct Quota {
     /// The number of queues with names that match the pattern.
     #[bilrost(2)]
     pub max_queues: Option<u64>,
-    /// Bytes of the stored messages, each with [`tercet_queue_core::limits::MESSAGE_OVERHEAD_BYTES`].
+    /// Bytes of the stored messages, each with
+    /// [`tercet_queue_core::limits::MESSAGE_OVERHEAD_BYTES`].
     #[bilrost(3)]
     pub max_stored_bytes: Option<u64>,
     /// Messages that are sent or published in a second.

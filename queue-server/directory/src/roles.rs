@@ -1,5 +1,5 @@
-//! Roles. A role has grants like a key pair, and is stored as one. But nobody has its secret: whoever shows
-//! a token of an issuer that the role trusts gets a short-lived session.
+//! Roles. A role has grants like a key pair, and is stored as one. But nobody has its secret:
+//! whoever shows a token of an issuer that the role trusts gets a short-lived session.
 
 use crate::limits::{MAX_ROLE_NAME_BYTES, MAX_SESSION_S, MAX_TRUST_TEXT_BYTES, MIN_SESSION_S};
 

@@ -48,8 +48,8 @@ impl HttpApi {
         served.await;
     }
 
-    /// Answers one request. The futures are boxed, so that the task of an idle connection does not reserve the
-    /// memory of a request.
+    /// Answers one request. The futures are boxed, so that the task of an idle connection does not
+    /// reserve the memory of a request.
     pub(super) fn respond<'a>(
         &'a self,
         connection: &'a HttpConnection,

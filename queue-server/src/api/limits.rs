@@ -41,9 +41,9 @@ pub(crate) const GRPC_TIMEOUTS: ConnectionTimeouts = ConnectionTimeouts {
 };
 /// gRPC: interval of keep-alive pings.
 pub(crate) const GRPC_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// gRPC: timeout for the answer to a ping. On a slow network a ping waits behind large replies. The interval
-/// plus this timeout equals the default lease, so the stream of a dead consumer is closed before it can receive
-/// the same message again.
+/// gRPC: timeout for the answer to a ping. On a slow network a ping waits behind large replies. The
+/// interval plus this timeout equals the default lease, so the stream of a dead consumer is closed
+/// before it can receive the same message again.
 pub(crate) const GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// gRPC: the timeout at the public address. A worker in Node.js answers no ping while it computes.
 pub(crate) const PUBLIC_GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -65,7 +65,8 @@ pub struct DevOptions {
     /// Create this queue at the start. A name that ends in .fifo makes a FIFO queue. Repeatable.
     #[arg(long = "queue", env = "TERCET_DEV_QUEUES", value_name = "NAME", value_delimiter = ',')]
     queues: Vec<String>,
-    /// Create the queues, topics and subscriptions of this file at the start, as `tercet apply` does.
+    /// Create the queues, topics and subscriptions of this file at the start, as `tercet apply`
+    /// does.
     #[arg(long, env = "TERCET_DEV_INIT", value_name = "FILE")]
     pub init: Option<PathBuf>,
     /// Keep the data in this directory. By default it is held in memory and deleted at the end.
@@ -79,8 +80,8 @@ pub struct DevOptions {
     /// empty, and fail calls. The same seed and the same calls give the same events.
     #[arg(long, env = "TERCET_DEV_CHAOS", value_name = "SEED")]
     chaos: Option<u64>,
-    /// Let the web pages of this origin call the server, such as `http://localhost:3000`, or `*` for
-    /// all. By default their requests are refused. Repeatable.
+    /// Let the web pages of this origin call the server, such as `http://localhost:3000`, or `*`
+    /// for all. By default their requests are refused. Repeatable.
     #[arg(long, env = "TERCET_DEV_CORS", value_name = "ORIGIN", value_delimiter = ',', value_parser = parse_origin)]
     cors: Vec<String>,
     /// Address to listen on. With 0.0.0.0 every machine that can reach this one has full access.
@@ -157,8 +158,8 @@ impl DevOptions {
 
 /// Refuses to start if the environment has the settings of a real node.
 ///
-/// The container image runs the test server by default. A container that has a node's settings, but lacks the
-/// command `server`, would look like that node, and keep its messages only in memory.
+/// The container image runs the test server by default. A container that has a node's settings, but
+/// lacks the command `server`, would look like that node, and keep its messages only in memory.
 fn refuse_server_settings(options: &DevOptions) -> Result<(), RunError> {
     let settings = ["CONFIG", "DATA", "NODE", "MEMBER", "TLS", "CLUSTER_KEY", "OPERATOR_KEY"];
     let mut variables = settings.iter().map(|name| format!("TERCET_{name}"));
@@ -263,7 +264,8 @@ pub(crate) async fn run(options: DevOptions, init: DevInit) -> Result<(), RunErr
     serve(config, listeners, hooks, Box::new(until_signal)).await
 }
 
-/// The configuration of the test server's node. It is parsed from flags, so that it gets all defaults.
+/// The configuration of the test server's node. It is parsed from flags, so that it gets all
+/// defaults.
 fn node_config(
     options: &DevOptions,
     addresses: &Addresses,
@@ -443,8 +445,8 @@ impl TemporaryDir {
         Ok(Self { path, _lock: lock })
     }
 
-    /// Creates the directory under a hidden name, and renames it once it is locked. Otherwise another server
-    /// could delete it as abandoned.
+    /// Creates the directory under a hidden name, and renames it once it is locked. Otherwise
+    /// another server could delete it as abandoned.
     fn create_locked(hidden_path: &Path, path: &Path) -> std::io::Result<File> {
         fs::create_dir(hidden_path)?;
         let lock = File::open(hidden_path)?;

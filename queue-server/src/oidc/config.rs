@@ -11,7 +11,8 @@ pub struct IssuerConfig {
     pub(crate) url: String,
     /// A certificate authority, besides those of the system.
     pub(super) ca: Option<PathBuf>,
-    /// A bearer token for reading its keys. The file is read each time, because Kubernetes replaces it.
+    /// A bearer token for reading its keys. The file is read each time, because Kubernetes replaces
+    /// it.
     pub(super) token: Option<PathBuf>,
     /// The URL of its keys, for when the URL in its discovery document cannot be reached.
     pub(super) keys: Option<String>,
@@ -59,7 +60,8 @@ impl FromStr for IssuerConfig {
     }
 }
 
-/// Requires TLS or loopback. Whoever could change an issuer's keys in transit could assume its roles.
+/// Requires TLS or loopback. Whoever could change an issuer's keys in transit could assume its
+/// roles.
 pub(super) fn check_url(url: &str) -> Result<(), IssuerConfigError> {
     let uri = url.parse::<http::Uri>().unwrap_or_default();
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);

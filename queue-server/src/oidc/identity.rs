@@ -19,8 +19,8 @@ const EMAIL_PROOFS: [&str; 2] = ["email_verified", "xms_edov"];
 pub(crate) struct Identity(pub(super) Map<String, Value>);
 
 impl Identity {
-    /// The values of a claim that is a text, or a list of texts. An email address counts only if the issuer
-    /// has verified it.
+    /// The values of a claim that is a text, or a list of texts. An email address counts only if
+    /// the issuer has verified it.
     pub(crate) fn values(&self, claim: &str) -> impl Iterator<Item = &str> + use<'_> {
         let values = match self.0.get(claim) {
             Some(_) if claim == "email" && !self.is_email_verified() => &[],

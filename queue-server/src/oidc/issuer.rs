@@ -40,7 +40,8 @@ const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
 /// An error of the HTTP client.
 type HttpError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Why an issuer cannot be used. These texts are for the operator; clients only get [`OidcError::Unreachable`].
+/// Why an issuer cannot be used. These texts are for the operator; clients only get
+/// [`OidcError::Unreachable`].
 #[derive(Debug, thiserror::Error)]
 pub(super) enum IssuerError {
     #[error(transparent)]
@@ -93,7 +94,8 @@ struct PublishedKey {
 }
 
 impl Published {
-    /// The key with the id that a token names. A token may omit the id if the issuer has only one key.
+    /// The key with the id that a token names. A token may omit the id if the issuer has only one
+    /// key.
     fn key(&self, id: Option<&str>) -> Option<&DecodingKey> {
         let found = match (id, &self.keys[..]) {
             (Some(_), keys) => keys.iter().find(|key| key.id.as_deref() == id)?,
@@ -105,7 +107,8 @@ impl Published {
 }
 
 impl PublishedKey {
-    /// Parses a JWK. Returns `None` for a key of an unknown kind, and for one that is meant for encryption.
+    /// Parses a JWK. Returns `None` for a key of an unknown kind, and for one that is meant for
+    /// encryption.
     fn parse(json: &Value) -> Option<Self> {
         if json["use"] == "enc" {
             return None;
@@ -253,8 +256,9 @@ impl Issuer {
         self.published.lock().clone().filter(|published| published.fetched_at.elapsed() < MAX_AGE)
     }
 
-    /// The issuer's keys. They are fetched again if the cached ones are old, or not sufficient for the caller.
-    /// A caller for which the cache is sufficient never waits for the fetch of another caller.
+    /// The issuer's keys. They are fetched again if the cached ones are old, or not sufficient for
+    /// the caller. A caller for which the cache is sufficient never waits for the fetch of another
+    /// caller.
     async fn published(
         &self,
         is_sufficient: impl Fn(&Published) -> bool,
@@ -334,7 +338,8 @@ impl Issuer {
     }
 }
 
-/// Builds the HTTP client. It also reads the files with secrets once, so that a wrong path fails at the start.
+/// Builds the HTTP client. It also reads the files with secrets once, so that a wrong path fails at
+/// the start.
 fn build_client(config: &IssuerConfig) -> Result<Client, IssuerError> {
     let builder = tercet_http_client::builder(config.ca.as_slice())
         .map_err(|error| IssuerError::Client(error.into()))?;

@@ -1,13 +1,13 @@
-//! OpenID Connect: a token of an issuer that the operator has named is exchanged for a session of a role.
-//! Programs do that through STS's `AssumeRoleWithWebIdentity` or with each call of gRPC, and people through
-//! the console.
+//! OpenID Connect: a token of an issuer that the operator has named is exchanged for a session of a
+//! role. Programs do that through STS's `AssumeRoleWithWebIdentity` or with each call of gRPC, and
+//! people through the console.
 //!
 //! ```text
 //!  token ─> its issuer's keys ─> Identity ─> the trust of a role ─> session; see `service/access/session.rs`
 //! ```
 //!
-//! The calls need no credential, so each address has a budget for them, and no call makes a node ask an
-//! issuer for its keys more often than every few seconds.
+//! The calls need no credential, so each address has a budget for them, and no call makes a node
+//! ask an issuer for its keys more often than every few seconds.
 
 mod config;
 mod identity;
@@ -35,7 +35,8 @@ const DEFAULT_SESSION_S: u32 = 3_600;
 /// How soon an issuer that has failed is asked again.
 const RETRY_PAUSE: Duration = Duration::from_secs(15);
 
-/// Why a token gives no session. The texts quote nothing from the token but its issuer and its verified claims.
+/// Why a token gives no session. The texts quote nothing from the token but its issuer and its
+/// verified claims.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum OidcError {
     #[error("the token is invalid: {0}")]
@@ -72,8 +73,9 @@ impl Federation {
         Ok(Self { issuers, keys, budget: RateLimits::new(EXCHANGES_PER_S) })
     }
 
-    /// Fetches the keys of each issuer periodically, so that a wrong setting or an outage shows before a program
-    /// needs a session. `report` gets the warnings for the operator. It never ends, unless there is no issuer.
+    /// Fetches the keys of each issuer periodically, so that a wrong setting or an outage shows
+    /// before a program needs a session. `report` gets the warnings for the operator. It never
+    /// ends, unless there is no issuer.
     pub(crate) async fn watch_issuers(&self, report: impl Fn(Vec<String>)) {
         if self.issuers.is_empty() {
             return;

@@ -1,5 +1,5 @@
-//! Lets `jsonwebtoken` check signatures with `ring`, which the server links anyway. Only algorithms with
-//! public keys exist here, so no token can pass an issuer's public key off as a shared secret.
+//! Lets `jsonwebtoken` check signatures with `ring`, which the server links anyway. Only algorithms
+//! with public keys exist here, so no token can pass an issuer's public key off as a shared secret.
 
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{ErrorKind, Result};

@@ -1,5 +1,5 @@
-//! Opens the connections to subscribers. It resolves the host, connects to an address that the filter
-//! allows, and verifies the certificate for `https`.
+//! Opens the connections to subscribers. It resolves the host, connects to an address that the
+//! filter allows, and verifies the certificate for `https`.
 
 use std::io;
 use std::net::SocketAddr;

@@ -11,8 +11,8 @@
 //! provides leases, retries, retention and dead letters. If the leader fails, its leases expire and
 //! the next leader pushes those messages again.
 //!
-//! A push in one of CMQ's formats is signed with the subscription's secret, and a notification of SNS
-//! with the cluster's key.
+//! A push in one of CMQ's formats is signed with the subscription's secret, and a notification of
+//! SNS with the cluster's key.
 //!
 //! A slow subscriber does not delay those of other teams.
 //!

@@ -136,8 +136,9 @@ impl Notification {
         header.map(|header| header.value.as_str())
     }
 
-    /// The id by which a subscriber recognizes a repeat. A publisher that may publish an event twice
-    /// sets its own. That id must not contain the dot, which separates the parts that are signed.
+    /// The id by which a subscriber recognizes a repeat. A publisher that may publish an event
+    /// twice sets its own. That id must not contain the dot, which separates the parts that are
+    /// signed.
     fn webhook_id(&self) -> String {
         match self.header("webhook-id") {
             Some(id) if is_valid_webhook_id(id) => id.to_owned(),

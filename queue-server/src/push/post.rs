@@ -34,8 +34,8 @@ pub(super) const POST_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_RESPONSE_BYTES: usize = 16 * 1024;
 /// How long a push waits for the body of its response, in order to keep the connection.
 const BODY_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long an unused connection stays open. It is less than the 2 s of Gunicorn and the 5 s of Node.js
-/// and Apache, so that no push uses a connection that the subscriber is just closing.
+/// How long an unused connection stays open. It is less than the 2 s of Gunicorn and the 5 s of
+/// Node.js and Apache, so that no push uses a connection that the subscriber is just closing.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// While more connections are open, each is closed after its push.
 const MAX_KEPT_CONNECTIONS: usize = 512;

@@ -7,9 +7,10 @@
 //!  webhook-signature  v1,BASE64(HMAC-SHA256(secret, id "." timestamp "." body)) per secret
 //! ```
 //!
-//! A secret may be bound to a *publisher key*. It then signs only messages that the publisher has signed with
-//! that key, so the permission to publish is not enough to cause a signed push. The two are stored as one text,
-//! with a space between them. So nobody can remove the key and keep the secret.
+//! A secret may be bound to a *publisher key*. It then signs only messages that the publisher has
+//! signed with that key, so the permission to publish is not enough to cause a signed push. The two
+//! are stored as one text, with a space between them. So nobody can remove the key and keep the
+//! secret.
 //!
 //! Source: standardwebhooks.com.
 

@@ -1,7 +1,8 @@
 //! Adaptive concurrency: how many requests a subscriber gets at the same time.
 //!
-//! A subscriber that takes 200 ms needs 200 concurrent requests for 1,000 pushes a second. But if it works on
-//! one request at a time, that many would time out. So the window grows only while the answers are prompt.
+//! A subscriber that takes 200 ms needs 200 concurrent requests for 1,000 pushes a second. But if
+//! it works on one request at a time, that many would time out. So the window grows only while the
+//! answers are prompt.
 
 use std::time::Duration;
 
@@ -23,10 +24,11 @@ impl Window {
         self.0
     }
 
-    /// Records how long an accepted request took, or with `None` that one has failed. A dead endpoint soon gets
-    /// only one request at a time.
+    /// Records how long an accepted request took, or with `None` that one has failed. A dead
+    /// endpoint soon gets only one request at a time.
     ///
-    /// `running` is the number of requests that were in flight. A window that is not used does not grow.
+    /// `running` is the number of requests that were in flight. A window that is not used does not
+    /// grow.
     pub(super) fn record(&mut self, accepted_in: Option<Duration>, running: usize) {
         self.0 = match accepted_in {
             Some(time) if time <= PROMPT => (self.0 + 1).min(2 * running).max(USUAL_CONCURRENCY),

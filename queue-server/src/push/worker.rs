@@ -10,8 +10,8 @@
 //! A subscriber that hangs therefore blocks only its own worker. See `window` for the number of
 //! concurrent requests.
 //!
-//! Invariant: a message is posted only under a lease, and a published one is acknowledged only after
-//! a 2xx response.
+//! Invariant: a message is posted only under a lease, and a published one is acknowledged only
+//! after a 2xx response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -52,14 +52,14 @@ use crate::sns::{self, SUBJECT, SnsNotification, links};
 const BURSTS_PER_SECOND: u32 = 10;
 /// Memory for the concurrent requests of a node. A team, or a topic without one, gets at most half.
 const MAX_PUSH_BYTES: usize = 256 * 1024 * 1024;
-/// A party that has reserved this much gets one request at a time for each subscription. So its slow
-/// subscribers cannot starve its other ones.
+/// A party that has reserved this much gets one request at a time for each subscription. So its
+/// slow subscribers cannot starve its other ones.
 const CROWDED_BYTES: usize = MAX_PUSH_BYTES / 4;
 /// Once a party has reserved this much, each of its subscriptions gets at most
 /// [`USUAL_CONCURRENCY`] requests at a time.
 const BUSY_BYTES: usize = CROWDED_BYTES / 2;
-/// A request is charged the size of its message, but at least this. Until the message is read, it is
-/// charged the largest size that its topic allows.
+/// A request is charged the size of its message, but at least this. Until the message is read, it
+/// is charged the largest size that its topic allows.
 const MIN_BYTES_PER_PUSH: u32 = 64 * 1024;
 /// Longer than the timeout of a request, so that a message is never posted twice at the same time.
 const LEASE: Duration = POST_TIMEOUT.saturating_add(Duration::from_secs(15));
@@ -357,13 +357,15 @@ impl Push {
             return SettleAction::Nack { delay_ms, failed: true };
         }
 
-        // A notice about the subscription was not published by anybody, so it does not become a dead letter.
+        // A notice about the subscription was not published by anybody, so it does not become a
+        // dead letter.
         let is_notice =
             self.row.published.as_ref().is_some_and(|origin| origin.announces.is_some());
         if is_notice { SettleAction::Ack } else { SettleAction::Reject }
     }
 
-    /// The id that the subscriber sees. A notice about the subscription has only that of its own message.
+    /// The id that the subscriber sees. A notice about the subscription has only that of its own
+    /// message.
     const fn public_id(&self, published: &TopicOrigin) -> u64 {
         if published.announces.is_some() { self.row.id.0 } else { published.id.0 }
     }
@@ -523,8 +525,8 @@ impl Pusher {
         }
     }
 
-    /// Reads the row and the body of each leased message that still exists. If this node lacks a data key, it
-    /// returns all messages to the queue instead.
+    /// Reads the row and the body of each leased message that still exists. If this node lacks a
+    /// data key, it returns all messages to the queue instead.
     async fn read(
         &self,
         queue: QueueId,
@@ -638,7 +640,8 @@ impl Pusher {
     async fn deliver(self, push: Push) -> FinishedPush {
         let Subscriber { topic, topic_id, name, attributes, .. } = &*push.subscriber;
         let SubscriptionEndpoint::Http { url } = &attributes.endpoint else {
-            // The endpoint was changed to a queue. The state machine forwards nacked messages to it.
+            // The endpoint was changed to a queue. The state machine forwards nacked messages to
+            // it.
             return push.finish(SettleAction::Nack { delay_ms: 0, failed: false }, None);
         };
 

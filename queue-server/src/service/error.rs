@@ -166,8 +166,8 @@ pub(crate) fn ensure_honoured(is_honoured: bool, reason: &str) -> ServiceResult<
     if is_honoured { Ok(()) } else { Err(ServiceRefusal::FieldUnusable.because(reason)) }
 }
 
-/// Fails a batch in which every entry was refused, because a program that sends a single entry seldom
-/// checks its result. Each result is a refusal's number, or 0 for a success, and its text.
+/// Fails a batch in which every entry was refused, because a program that sends a single entry
+/// seldom checks its result. Each result is a refusal's number, or 0 for a success, and its text.
 pub(crate) fn ensure_any_success<'a>(
     results: impl Iterator<Item = (u32, &'a String)> + Clone,
 ) -> ServiceResult<()> {
@@ -182,8 +182,8 @@ pub(crate) fn ensure_any_success<'a>(
     Err(ServiceError::Refused { number, text: text.clone() })
 }
 
-/// Refuses a call that uses a feature which some node lacks. This is a refusal and not a retryable error, so
-/// the other calls of its batch are retried unbatched.
+/// Refuses a call that uses a feature which some node lacks. This is a refusal and not a retryable
+/// error, so the other calls of its batch are retried unbatched.
 pub(crate) fn ensure_upgraded(is_supported: bool) -> ServiceResult<()> {
     let reason = "this needs a higher feature level, which the cluster gets when every node runs the newer release";
     ensure_honoured(is_supported, reason)
@@ -201,7 +201,8 @@ impl ServiceError {
         Self::Unknown { text: text.to_string(), hint: Hint::default() }
     }
 
-    /// The text for the log. It ends at the first quotation, which may be a receipt or a part of a message.
+    /// The text for the log. It ends at the first quotation, which may be a receipt or a part of a
+    /// message.
     pub(in crate::service) fn for_log(&self) -> String {
         let text = self.to_string();
         match text.split_once('"') {

@@ -7,9 +7,9 @@
 //!  api/console ─┘                                             └─ another node: forward
 //! ```
 //!
-//! Requests and replies are the messages of `tercet_proto::queue::v1` and `tercet_proto::admin::v1`. A request
-//! for a queue or a topic runs at the leader of the shard that contains it. The leader's reply or
-//! refusal reaches the caller unchanged.
+//! Requests and replies are the messages of `tercet_proto::queue::v1` and
+//! `tercet_proto::admin::v1`. A request for a queue or a topic runs at the leader of the shard that
+//! contains it. The leader's reply or refusal reaches the caller unchanged.
 //!
 //! An operation is a function. One that takes a `ShardLeader` runs *in* a shard, on its leader, and
 //! has the suffix `_in`: any node routes a send to that leader, and `send_in` then proposes it. The

@@ -1,5 +1,5 @@
-//! What only `tercet dev` does: it moves its clock, and empties itself. It is a single node, so it leads
-//! every shard.
+//! What only `tercet dev` does: it moves its clock, and empties itself. It is a single node, so it
+//! leads every shard.
 
 mod workers;
 
@@ -30,8 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How far the time of a shard may be behind the clock that it has just followed.
 const ROUNDING_MS: u64 = 2;
 
-/// Moves the clock ahead by `by_ms`. It stops at each time at which something is due, until that work is
-/// done. If the future is dropped, the clock stays where it is then.
+/// Moves the clock ahead by `by_ms`. It stops at each time at which something is due, until that
+/// work is done. If the future is dropped, the clock stays where it is then.
 pub(crate) async fn advance_clock(service: &QueueService, by_ms: u64) {
     let clock = service.node().replica().clock();
     // The graphs and the list of problems must see that the time has passed.
@@ -62,8 +62,8 @@ pub(crate) async fn advance_clock(service: &QueueService, by_ms: u64) {
     }
 }
 
-/// The time until the next work of a shard is due. It is at least 1, because the real time goes on, so the
-/// work may be due already.
+/// The time until the next work of a shard is due. It is at least 1, because the real time goes on,
+/// so the work may be due already.
 fn time_to_next_work_ms(
     shard: &RaftGroup<QueueMachine>,
     finished_until: TimestampMs,

@@ -98,7 +98,8 @@ struct RetryPolicy {
     backoff_function: BackoffFunction,
 }
 
-/// How the delay rises from the minimum to the maximum. AWS publishes only a plot of these, no formulas.
+/// How the delay rises from the minimum to the maximum. AWS publishes only a plot of these, no
+/// formulas.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum BackoffFunction {
@@ -141,8 +142,8 @@ impl Default for RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// The delay of the retry with this index, from 0, or `None` if there is no such retry. The phases must not
-    /// have more retries than the policy; see [`Self::check`].
+    /// The delay of the retry with this index, from 0, or `None` if there is no such retry. The
+    /// phases must not have more retries than the policy; see [`Self::check`].
     fn delay(&self, retry: u32) -> Option<Duration> {
         if retry >= self.num_retries {
             return None;
@@ -211,8 +212,8 @@ impl RequestPolicy {
 }
 
 impl DeliveryPolicy {
-    /// The policy that applies to a subscription. The strategy decides only the retries, and only if the
-    /// subscription's own policy has none.
+    /// The policy that applies to a subscription. The strategy decides only the retries, and only
+    /// if the subscription's own policy has none.
     pub(crate) fn effective(
         strategy: RetryStrategy,
         subscription: &Metadata,

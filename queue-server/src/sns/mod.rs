@@ -1,5 +1,5 @@
-//! What the API of SQS and SNS shares with pushes: identifiers in AWS's forms, and the notifications,
-//! links and delivery policies of SNS.
+//! What the API of SQS and SNS shares with pushes: identifiers in AWS's forms, and the
+//! notifications, links and delivery policies of SNS.
 
 pub(crate) mod delivery_policy;
 mod ids;

@@ -1,5 +1,5 @@
-//! The JSON notification of SNS, for a push and for a receive through SQS. A message is stored as it
-//! was published, and is converted to this form when it is delivered.
+//! The JSON notification of SNS, for a push and for a receive through SQS. A message is stored as
+//! it was published, and is converted to this form when it is delivered.
 //!
 //! Source: "Parsing Amazon SNS message formats" and "Verifying the signatures of Amazon SNS
 //! messages" in the SNS Developer Guide.
@@ -28,10 +28,12 @@ use crate::config::Config;
 
 /// The header that stores the subject of a message.
 pub(crate) const SUBJECT: &str = "Subject";
-/// The sizes of the caches for the signatures that a node has made, and for those that it has fetched.
+/// The sizes of the caches for the signatures that a node has made, and for those that it has
+/// fetched.
 const OWN_SIGNATURES: NonZeroUsize = NonZeroUsize::new(32_768).expect("it is not 0");
 const FETCHED_SIGNATURES: NonZeroUsize = NonZeroUsize::new(4_096).expect("it is not 0");
-/// A party is busy when this many of its jobs wait for the pool. That is about one second of work for a thread.
+/// A party is busy when this many of its jobs wait for the pool. That is about one second of work
+/// for a thread.
 const MAX_WAITING_JOBS: usize = 512;
 /// Large enough for the fields of a notification besides its message.
 const TYPICAL_FIELDS_BYTES: usize = 1_024;
@@ -151,8 +153,8 @@ impl Notifier {
             _ => format!("{scheme}://{}", config.http),
         };
 
-        // Without a public URL, links use the host name by which the client has called. Only a test server
-        // trusts that name.
+        // Without a public URL, links use the host name by which the client has called. Only a test
+        // server trusts that name.
         let public_url = match &config.public_url {
             Some(url) => Some(url.clone()),
             None if config.is_dev => None,
@@ -206,8 +208,8 @@ impl Notifier {
         Some(SignatureInput { certificate, hash })
     }
 
-    /// Signs at this node, unless the signature is cached. The work counts against the share of `party` in the
-    /// pool. Returns `None` if signing fails.
+    /// Signs at this node, unless the signature is cached. The work counts against the share of
+    /// `party` in the pool. Returns `None` if signing fails.
     pub(crate) async fn sign(
         self: &Arc<Self>,
         party: &str,
@@ -216,7 +218,8 @@ impl Notifier {
         self.own_signatures.get_or(input, self.sign_on_pool(party, input)).await
     }
 
-    /// As [`Self::sign`], but returns `None` at once if a new signature would have to wait for long.
+    /// As [`Self::sign`], but returns `None` at once if a new signature would have to wait for
+    /// long.
     pub(crate) async fn sign_unless_busy(
         self: &Arc<Self>,
         party: &str,
@@ -243,8 +246,9 @@ impl Notifier {
         signed.await?
     }
 
-    /// Signs a notification in the background, before anybody asks for it. A party has only one such job on the
-    /// pool at a time, so the signatures that a receive waits for are not delayed by its backlog.
+    /// Signs a notification in the background, before anybody asks for it. A party has only one
+    /// such job on the pool at a time, so the signatures that a receive waits for are not delayed
+    /// by its backlog.
     pub(crate) fn sign_ahead(self: &Arc<Self>, party: String, notification: &SnsNotification) {
         let Some(input) = self.signature_input(notification) else { return };
         let needs_task = self.unsigned.lock().push(&party, input);

@@ -26,8 +26,8 @@ impl SignatureCache {
         Self(Mutex::new(LruCache::sparse(entries)))
     }
 
-    /// Returns the cached signature, or else that of `obtain`. Of the callers that need the same one
-    /// at once, one obtains it. If that one fails or is cancelled, the next one tries.
+    /// Returns the cached signature, or else that of `obtain`. Of the callers that need the same
+    /// one at once, one obtains it. If that one fails or is cancelled, the next one tries.
     pub(crate) async fn get_or(
         &self,
         input: &SignatureInput,

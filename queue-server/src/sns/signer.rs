@@ -1,6 +1,7 @@
 //! The RSA key that signs the notifications of SNS, and its certificate.
 //!
-//! The first node that needs the key generates it. It is stored in the directory, sealed like a message.
+//! The first node that needs the key generates it. It is stored in the directory, sealed like a
+//! message.
 
 use bytes::Bytes;
 use rsa::pkcs1::EncodeRsaPublicKey as _;
@@ -16,7 +17,8 @@ const HEXADECIMAL: u32 = 16;
 
 /// An RSA key with its certificate. Its methods block for a millisecond or more.
 pub(crate) struct Signer {
-    /// The name of the certificate's file, in AWS's form. Verifiers cache a certificate by its name.
+    /// The name of the certificate's file, in AWS's form. Verifiers cache a certificate by its
+    /// name.
     pub(super) file: String,
     /// Self-signed, in PEM.
     pub(super) certificate: String,

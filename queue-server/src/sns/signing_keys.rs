@@ -10,7 +10,8 @@ use super::signer::Signer;
 
 /// How long a call waits for the first key of a cluster.
 const FIRST_KEY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long subscribers can still fetch the certificate of a replaced key. That key may have been stolen.
+/// How long subscribers can still fetch the certificate of a replaced key. That key may have been
+/// stolen.
 const REPLACED_KEY_TIME: Duration = Duration::from_secs(3_600);
 
 #[derive(Default)]
@@ -60,8 +61,8 @@ impl SigningKeys {
         None
     }
 
-    /// Waits for a key, and asks the cluster to generate one if it has none. Returns whether the key came in
-    /// time.
+    /// Waits for a key, and asks the cluster to generate one if it has none. Returns whether the
+    /// key came in time.
     pub(crate) async fn wait(&self) -> bool {
         if self.current().is_some() {
             return true;

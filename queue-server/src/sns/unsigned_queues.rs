@@ -16,8 +16,9 @@ impl UnsignedQueues {
         Self { by_party: BTreeMap::new(), free: capacity }
     }
 
-    /// Adds an input, unless its party already has as many waiting as there are free slots. So one party can
-    /// use at most half of the capacity. Returns whether the caller has to start the party's task.
+    /// Adds an input, unless its party already has as many waiting as there are free slots. So one
+    /// party can use at most half of the capacity. Returns whether the caller has to start the
+    /// party's task.
     pub(super) fn push(&mut self, party: &str, input: SignatureInput) -> bool {
         let waiting = self.by_party.get(party).map(VecDeque::len);
         if waiting.unwrap_or(0) >= self.free {

@@ -1,5 +1,6 @@
-//! `redpacket-app account`: shows, restricts and closes accounts of the ledger. These commands never move
-//! money. A posting is one debit or credit of an account, and amounts are in fen (1/100 yuan).
+//! `redpacket-app account`: shows, restricts and closes accounts of the ledger. These commands
+//! never move money. A posting is one debit or credit of an account, and amounts are in fen (1/100
+//! yuan).
 
 use clap::Subcommand;
 use redpacket_proto::ledger::v1::{

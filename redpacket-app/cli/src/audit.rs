@@ -1,6 +1,7 @@
-//! `redpacket-app audit`: checks that the books of the payment server are consistent. One of its nodes (an
-//! app node) checks the numbered accounting invariants. That node cannot see the other replicas. So
-//! with `--full` this command also compares the replicas of each shard, and adds the result.
+//! `redpacket-app audit`: checks that the books of the payment server are consistent. One of its
+//! nodes (an app node) checks the numbered accounting invariants. That node cannot see the other
+//! replicas. So with `--full` this command also compares the replicas of each shard, and adds the
+//! result.
 
 use std::collections::BTreeMap;
 

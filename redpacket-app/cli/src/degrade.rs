@@ -1,5 +1,5 @@
-//! `redpacket-app degrade`: turns features of the payment server (the "app") off, to protect the rest of
-//! it under overload. Opening red packets and paying cannot be turned off.
+//! `redpacket-app degrade`: turns features of the payment server (the "app") off, to protect the
+//! rest of it under overload. Opening red packets and paying cannot be turned off.
 //!
 //! Each app node checks and stores its own settings, so the command calls all of them.
 

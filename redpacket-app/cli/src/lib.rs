@@ -1,5 +1,5 @@
-//! The operator's commands of `redpacket-app`. Those for nodes and backups are in `tercet`, and serve
-//! both programs.
+//! The operator's commands of `redpacket-app`. Those for nodes and backups are in `tercet`, and
+//! serve both programs.
 
 mod account;
 pub mod app;
@@ -51,7 +51,8 @@ enum AppCommand {
     /// Turn features of the app off under overload.
     #[command(subcommand)]
     Degrade(DegradeCommand),
-    /// Make recovered sets writable, or list what they have lost. Exits with 1 if one stays read-only.
+    /// Make recovered sets writable, or list what they have lost. Exits with 1 if one stays
+    /// read-only.
     #[command(after_help = "Example: redpacket-app unlock --book")]
     Unlock(UnlockArgs),
 }

@@ -23,7 +23,8 @@ impl WithMoney for Record {
 #[error("write an amount in yuan, such as 12.34")]
 pub(crate) struct InvalidAmount;
 
-/// Parses an amount in yuan, such as `12.34`. Returns it in fen. A sign, or a fraction of a fen, is invalid.
+/// Parses an amount in yuan, such as `12.34`. Returns it in fen. A sign, or a fraction of a fen, is
+/// invalid.
 pub(crate) fn yuan(text: &str) -> Result<i64, InvalidAmount> {
     let Ok(yuan) = Decimal::from_str_exact(text) else { return Err(InvalidAmount) };
     if !text.starts_with(char::is_numeric) || yuan.scale() > YUAN_DECIMALS {

@@ -133,8 +133,8 @@ impl Endpoints {
         }
     }
 
-    /// Fails over to the next node. If several calls fail on the same node, only the first advances the index.
-    /// Otherwise the index could wrap around to the failed node again.
+    /// Fails over to the next node. If several calls fail on the same node, only the first advances
+    /// the index. Otherwise the index could wrap around to the failed node again.
     fn leave_node(&self, index: usize) {
         let next = index.wrapping_add(1);
         let _ = self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);

@@ -108,7 +108,8 @@ impl Demo {
     }
 }
 
-/// Says how to stop a cluster that is kept. The program `tercet` is beside this one, and seldom on the PATH.
+/// Says how to stop a cluster that is kept. The program `tercet` is beside this one, and seldom on
+/// the PATH.
 fn how_to_stop(directory: &ClusterDir, is_temporary: bool) -> String {
     let tercet = std::env::current_exe().unwrap_or_default().with_file_name("tercet");
     let dir = directory.path().display();

@@ -49,7 +49,8 @@ pub(crate) struct OutageResult {
     pub(crate) outage: Duration,
 }
 
-/// Stops the writes of the last ledger shard for some seconds, as a backup does. Returns for how long.
+/// Stops the writes of the last ledger shard for some seconds, as a backup does. Returns for how
+/// long.
 pub(crate) async fn pause_ledger(cluster: &ClusterFile) -> Result<Duration, Error> {
     pause_ledger_shard(cluster, PAUSED_SHARD, WRITE_PAUSE_LENGTH).await
 }
@@ -87,7 +88,8 @@ impl CreditQueue {
         Ok(Self { name, shard, test_queue: TestQueue::create(client, shard).await? })
     }
 
-    /// Waits until credits have accumulated, and returns their number. It is 0 if none comes in time.
+    /// Waits until credits have accumulated, and returns their number. It is 0 if none comes in
+    /// time.
     pub(crate) async fn wait_for_credits(&self) -> u64 {
         sleep(GATHERING_TIME).await;
 

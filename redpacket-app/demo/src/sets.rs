@@ -1,4 +1,5 @@
-//! The ids of users, accounts, merchants and chats. Their first 16 bits are the number of their set.
+//! The ids of users, accounts, merchants and chats. Their first 16 bits are the number of their
+//! set.
 
 use std::num::NonZeroU16;
 use std::time::Duration;
@@ -48,8 +49,8 @@ impl Sets {
         Ok(Self { count: NonZeroU16::new(sets).unwrap_or(NonZeroU16::MIN) })
     }
 
-    /// For each set, the positions in the cluster's file of the nodes that serve it. A load balancer asks
-    /// in the same way.
+    /// For each set, the positions in the cluster's file of the nodes that serve it. A load
+    /// balancer asks in the same way.
     pub async fn nodes(self, cluster: &ClusterFile) -> Vec<Vec<usize>> {
         let mut nodes_of_sets = Vec::new();
         for set in 0..self.count.get() {
@@ -65,7 +66,8 @@ impl Sets {
         nodes_of_sets
     }
 
-    /// The credits that are in the queues of all sets, in any state. `None` if a queue does not answer.
+    /// The credits that are in the queues of all sets, in any state. `None` if a queue does not
+    /// answer.
     pub async fn queued_credits(self, queues: &Client) -> Option<u64> {
         let names: Vec<_> = (0..self.count.get()).map(|set| format!("credits-{set}")).collect();
         let replies = try_join_all(names.iter().map(|name| queues.get_queue(name))).await.ok()?;

@@ -109,8 +109,8 @@ impl LedgerView<'_> {
     /// Audits the entries after `checkpoint` and what is open. From the empty checkpoint it audits
     /// all rows. The rows must not change meanwhile.
     ///
-    /// Discrepancies are returned in the result. Errors: the store fails, a row does not decode, or `visit`
-    /// fails.
+    /// Discrepancies are returned in the result. Errors: the store fails, a row does not decode, or
+    /// `visit` fails.
     pub fn audit_since(
         &self,
         checkpoint: AuditCheckpoint,
@@ -236,8 +236,8 @@ impl Auditor<'_> {
         self.check_order(number, entry)
     }
 
-    /// Counts an entry that sends or receives a payment between shards, and returns the serial number that
-    /// it must have. That is 0 for any other entry.
+    /// Counts an entry that sends or receives a payment between shards, and returns the serial
+    /// number that it must have. That is 0 for any other entry.
     fn count_payment(&mut self, entry: &JournalEntry) -> u64 {
         let currency = entry.money.currency;
         let payments = if let Some((source, _)) = entry.received_payment() {
@@ -276,7 +276,8 @@ impl Auditor<'_> {
             AccountKey::Escrow(packet) => {
                 let weighted = checksum::weighted(packet.bits(), change);
                 self.checkpoint.escrows = self.checkpoint.escrows.wrapping_add(weighted);
-                // An escrow with money is checked as long as it is open. An empty one never changes.
+                // An escrow with money is checked as long as it is open. An empty one never
+                // changes.
                 if balance <= Fen::ZERO {
                     self.check_balance(account, i128::from(balance.0))?;
                 }

@@ -150,8 +150,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Applies a chain and appends its results. If an item is refused, rolls the chain back, appends
-    /// nothing, and stores only that refusal.
+    /// Applies a chain and appends its results. If an item is refused, rolls the chain back,
+    /// appends nothing, and stores only that refusal.
     fn try_chain(
         &mut self,
         chain: &[BatchItem],

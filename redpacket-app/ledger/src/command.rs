@@ -125,8 +125,8 @@ impl Command {
 }
 
 impl BatchItem {
-    /// As [`Command::check_sizes`], for the items of one caller before a server batches them with those of
-    /// other callers. Refuses: `BatchTooLarge`, `DetailsTooLarge`.
+    /// As [`Command::check_sizes`], for the items of one caller before a server batches them with
+    /// those of other callers. Refuses: `BatchTooLarge`, `DetailsTooLarge`.
     pub fn check_sizes(items: &[Self]) -> Result<(), Refusal> {
         if items.len() > MAX_BATCH_ITEMS {
             return Err(Refusal::BatchTooLarge);

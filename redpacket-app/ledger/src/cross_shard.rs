@@ -14,8 +14,8 @@
 //! counted it and the target has not.
 //!
 //! If the target cannot credit a transfer, it returns the money. A share of a packet cannot return
-//! to its escrow, so it stays in the target's suspense account until it is retried. The same is true
-//! for the refund of an order, and for a reversal.
+//! to its escrow, so it stays in the target's suspense account until it is retried. The same is
+//! true for the refund of an order, and for a reversal.
 //!
 //! Invariant: a target refuses a well-formed payment only for temporary reasons, because a refused
 //! record blocks all records after it.
@@ -351,8 +351,8 @@ impl Transaction<'_> {
         self.send(stream, event.to_bytes());
     }
 
-    /// Applies a payment from another shard once. After an error, the record stays in the outbox of its
-    /// source.
+    /// Applies a payment from another shard once. After an error, the record stays in the outbox of
+    /// its source.
     pub(crate) fn receive(
         &mut self,
         source: ShardId,

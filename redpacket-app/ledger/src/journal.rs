@@ -167,7 +167,8 @@ const fn flag_if(is_set: bool, flag: u8) -> u8 {
     if is_set { flag } else { 0 }
 }
 
-/// Reads an account of an entry. A customer is stored without the tag of its key, because a flag has that.
+/// Reads an account of an entry. A customer is stored without the tag of its key, because a flag
+/// has that.
 fn decode_account(is_customer: bool, input: &mut Reader) -> Result<AccountKey, DecodeError> {
     if is_customer {
         AccountId::decode(input).map(AccountKey::Customer)

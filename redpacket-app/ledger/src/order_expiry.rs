@@ -44,7 +44,8 @@ pub struct DueOrders {
 }
 
 impl DueOrders {
-    /// Up to `MAX_EXPIRED_ORDERS` orders whose deadline is not after `now`, or `None` if there are none.
+    /// Up to `MAX_EXPIRED_ORDERS` orders whose deadline is not after `now`, or `None` if there are
+    /// none.
     pub(crate) fn find(
         state: &State,
         source: &dyn RowSource,
@@ -104,8 +105,8 @@ impl Transaction<'_> {
         self.state.order_expiry.last_placed = self.context.now;
     }
 
-    /// Removes the listed orders from the index, up to the first one that is not due. Closes those that are
-    /// still open, and returns their number.
+    /// Removes the listed orders from the index, up to the first one that is not due. Closes those
+    /// that are still open, and returns their number.
     pub(crate) fn expire_orders(&mut self, due: &DueOrders) -> u32 {
         // An order that was placed after the scan may be due before the listed ones, but not before
         // it was placed.

@@ -1,8 +1,8 @@
 //! Payment passwords: the stored hash, and the attempt counters that all servers share.
 //!
 //! A server compares the password with the hash, and proposes its verdict as `CheckPassword`. It
-//! tells its client nothing but the ledger's answer. The ledger checks the lockout and counts in one
-//! step, so concurrent guesses get no extra attempts, and correct passwords are never counted.
+//! tells its client nothing but the ledger's answer. The ledger checks the lockout and counts in
+//! one step, so concurrent guesses get no extra attempts, and correct passwords are never counted.
 //!
 //! ```text
 //!  CheckPassword ─> locked? ──no──> correct? ──yes──> reset the counter, apply the linked payment

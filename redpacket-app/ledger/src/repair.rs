@@ -8,8 +8,8 @@
 //!  Returned  clearing ─> issue              the other half of a reversed transfer that was `Sent`
 //! ```
 //!
-//! Invariant: a repair is booked under the idempotency key and the serial number of the payment that
-//! was lost. So it is booked once, and no later payment gets the same id.
+//! Invariant: a repair is booked under the idempotency key and the serial number of the payment
+//! that was lost. So it is booked once, and no later payment gets the same id.
 
 use tercet_machine::{Count as _, Key, ShardId};
 
@@ -195,8 +195,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Books [`Repair::Sent`], and returns whether it is booked. It puts no record into the outbox, because
-    /// the other shard has the payment already.
+    /// Books [`Repair::Sent`], and returns whether it is booked. It puts no record into the outbox,
+    /// because the other shard has the payment already.
     fn book_sent(&mut self, payment: &LostPayment) -> bool {
         let Some(mut clearing) = self.account(payment.clearing()) else { return false };
         let AccountBody::Clearing { sent, .. } = &mut clearing.body else { return false };

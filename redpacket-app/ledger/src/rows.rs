@@ -230,8 +230,8 @@ pub(crate) fn bytes_of(value: &impl Layout) -> Bytes {
     out.finish()
 }
 
-/// The customer that owns an account row, or the row of a pending or suspended credit. Returns `None` for
-/// all other rows.
+/// The customer that owns an account row, or the row of a pending or suspended credit. Returns
+/// `None` for all other rows.
 #[must_use]
 pub fn account_of_row(key: &[u8]) -> Option<AccountId> {
     let ([ACCOUNT, CUSTOMER, id @ ..] | [PENDING_CREDIT | SUSPENDED_CREDIT, id @ ..]) = key else {

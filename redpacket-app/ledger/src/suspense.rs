@@ -47,16 +47,19 @@ impl Tagged for SuspenseItem {}
 /// Why an account cannot take a [`SuspenseItem`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
-    /// The credit would exceed the account's maximum balance. It can be booked once the owner has spent enough.
+    /// The credit would exceed the account's maximum balance. It can be booked once the owner has
+    /// spent enough.
     AccountFull,
     /// The amount alone is above the maximum balance.
     AmountTooLarge,
-    /// The account is closed, or the money was suspended for another reason than the maximum balance.
+    /// The account is closed, or the money was suspended for another reason than the maximum
+    /// balance.
     AccountUnusable,
 }
 
 impl SuspenseItem {
-    /// Why the money cannot be credited to `account`, the current row of its payee, or `None` if it can.
+    /// Why the money cannot be credited to `account`, the current row of its payee, or `None` if it
+    /// can.
     pub(crate) fn obstacle(&self, account: Option<&Account>) -> Option<Obstacle> {
         let customer = account.and_then(Account::customer).filter(|customer| customer.is_open());
         let (Some(account), Some(customer)) = (account, customer) else {

@@ -90,8 +90,8 @@ impl<'a> LedgerView<'a> {
         Ok(orders)
     }
 
-    /// Up to `limit` refunds of an order (at most `MAX_PAGE_ITEMS`), from the journal entry `from` on.
-    /// Each has its journal entry, and the merchant's number for it.
+    /// Up to `limit` refunds of an order (at most `MAX_PAGE_ITEMS`), from the journal entry `from`
+    /// on. Each has its journal entry, and the merchant's number for it.
     pub fn refunds_of(
         &self,
         order: OrderId,
@@ -220,8 +220,8 @@ impl<'a> LedgerView<'a> {
         Ok(item.obstacle(self.account(AccountKey::Customer(item.account))?.as_ref()))
     }
 
-    /// The account to which an operator has booked a suspense item, if it is not the one that the money
-    /// was for.
+    /// The account to which an operator has booked a suspense item, if it is not the one that the
+    /// money was for.
     pub fn redirection(&self, item: JournalNumber) -> Result<Option<AccountId>, LoadError> {
         self.get(rows::redirection(item))
     }

@@ -89,7 +89,8 @@ impl AuditReport {
 
 /// Audits all rows of a shard, which must not change meanwhile.
 ///
-/// Violations are returned in the report. Errors: the store fails, a row is damaged, or `visit` fails.
+/// Violations are returned in the report. Errors: the store fails, a row is damaged, or `visit`
+/// fails.
 pub fn audit(source: &dyn RowSource, visit: PacketVisitor<'_>) -> Result<AuditReport, LoadError> {
     let dropped = retention::dropped(source)?;
     let mut report = AuditReport { counts: dropped.counts, ..AuditReport::default() };

@@ -1,4 +1,5 @@
-//! Maps a changed row to the data that a client has to read again, so that servers can notify clients.
+//! Maps a changed row to the data that a client has to read again, so that servers can notify
+//! clients.
 
 use bytes::Bytes;
 use redpacket_types::{ChatId, PacketId, UserId};
@@ -23,7 +24,8 @@ pub enum Change {
 }
 
 impl Change {
-    /// The change that writes or deletes the row with this key, or `None` if no client shows that row.
+    /// The change that writes or deletes the row with this key, or `None` if no client shows that
+    /// row.
     #[must_use]
     pub fn of_row(key: &[u8]) -> Option<Self> {
         let (tag, rest) = key.split_first()?;

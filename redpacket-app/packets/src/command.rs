@@ -237,8 +237,8 @@ pub enum Command {
         #[bilrost(2)]
         owner: UserId,
     },
-    /// Ends and drops a packet about which the ledger disagrees after a recovery. Does not drop it if
-    /// more shares were claimed in the meantime. A read-only shard accepts only this command.
+    /// Ends and drops a packet about which the ledger disagrees after a recovery. Does not drop it
+    /// if more shares were claimed in the meantime. A read-only shard accepts only this command.
     #[bilrost(tag(16), message)]
     VoidPacket {
         /// The packet, or `None` if this shard has none.

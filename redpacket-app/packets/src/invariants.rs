@@ -232,8 +232,8 @@ pub(crate) fn check_users(
     Ok(())
 }
 
-/// Whether the sum of all users' totals matches the counts of the shard. Users of this set have received
-/// the shard's claims, without the exported shares, and with the imported ones.
+/// Whether the sum of all users' totals matches the counts of the shard. Users of this set have
+/// received the shard's claims, without the exported shares, and with the imported ones.
 fn totals_match_counts(totals: &YearTotals, counts: &PacketCounts) -> bool {
     let PacketCounts { exported, imported, .. } = counts;
     totals.sent == counts.packets
@@ -264,8 +264,8 @@ fn members_at_home(source: &dyn RowSource) -> Result<u64, LoadError> {
 /// The numbers of list entries that must exist for the packets that an audit has read.
 #[derive(Clone, Copy)]
 pub(crate) struct ListedRows {
-    /// Packets in which a user of this set had the largest share, including dropped packets and those
-    /// of other sets.
+    /// Packets in which a user of this set had the largest share, including dropped packets and
+    /// those of other sets.
     pub(crate) luckiest: u64,
     /// Packets in the list of a chat or recipient.
     pub(crate) recipients: u64,

@@ -4,9 +4,10 @@
 //! one share. The transfer of a share to the user's account is called a credit. Money that is
 //! unclaimed when the packet expires is refunded to the payer.
 //!
-//! A packet lives in the set of its sender. Its shares are assigned in the order of the Raft log, without
-//! locks. The state machine does not move money: it records that a credit or a refund is due, the
-//! ledger (another state machine) books the transfer, and a later command marks it as booked.
+//! A packet lives in the set of its sender. Its shares are assigned in the order of the Raft log,
+//! without locks. The state machine does not move money: it records that a credit or a refund is
+//! due, the ledger (another state machine) books the transfer, and a later command marks it as
+//! booked.
 //!
 //! ```text
 //!  CreatePacket ──> Live ──OpenPacket──> share: Waiting ──> Queued ──> Credited
@@ -17,8 +18,8 @@
 //!
 //! Some time after all its money is booked, a packet is dropped: see [`retention`].
 //!
-//! What users of other sets see of a packet or a chat reaches them as a [`Notice`]. The usernames of
-//! all sets are in the [`directory`].
+//! What users of other sets see of a packet or a chat reaches them as a [`Notice`]. The usernames
+//! of all sets are in the [`directory`].
 #![deny(
     clippy::arithmetic_side_effects,
     clippy::float_arithmetic,

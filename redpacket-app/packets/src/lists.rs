@@ -115,7 +115,8 @@ pub fn received(
     Ok(ListPage { items, next })
 }
 
-/// A packet as it appears in the lists of the set `home`, or `None` if it is unknown or was dropped.
+/// A packet as it appears in the lists of the set `home`, or `None` if it is unknown or was
+/// dropped.
 pub fn packet_item(
     source: &dyn RowSource,
     home: SetId,

@@ -38,8 +38,9 @@ pub struct Login {
     /// When a recovery code was last used. Zero if none was.
     #[bilrost(7)]
     pub recovered: TimestampMs,
-    /// Marks a reset of the payment password that may be incomplete. Such a reset uses up a recovery
-    /// code, and this field equals the new `recovery_hash` until the reset is known to be complete.
+    /// Marks a reset of the payment password that may be incomplete. Such a reset uses up a
+    /// recovery code, and this field equals the new `recovery_hash` until the reset is known to be
+    /// complete.
     #[bilrost(tag(8), encoding(plainbytes))]
     pub unfinished_reset: [u8; 32],
 }

@@ -62,8 +62,8 @@ impl Machine for PacketsMachine {
         }
     }
 
-    /// A server replies to a change of a chat only after its notices are delivered, so those are sent
-    /// at once.
+    /// A server replies to a change of a chat only after its notices are delivered, so those are
+    /// sent at once.
     fn can_defer(record: &Bytes) -> bool {
         !matches!(Notice::from_bytes(record), Ok(Notice::Chat { .. }))
     }
@@ -153,8 +153,8 @@ impl CommandContext<'_> {
         self.entry.now
     }
 
-    /// Counts a packet in which the user had the largest share. Only for packets that are dropped or
-    /// belong to another set: each other one has its own index row.
+    /// Counts a packet in which the user had the largest share. Only for packets that are dropped
+    /// or belong to another set: each other one has its own index row.
     pub(crate) fn count_luckiest(&mut self, user: UserId, year: u16) {
         let key = rows::luckiest_in(user, year);
         let count = rows::get::<u64>(self.rows, &key).unwrap_or_default();

@@ -10,8 +10,8 @@
 //! progress: that would double the notices of each packet. No money depends on a notice.
 //!
 //! The notices from one set to another arrive in order. After a recovery one may arrive twice, or
-//! be lost. A recovered source may also have forgotten a packet or a claim, which then happens again
-//! at another time. The new one replaces the old one.
+//! be lost. A recovered source may also have forgotten a packet or a claim, which then happens
+//! again at another time. The new one replaces the old one.
 
 use bytes::Bytes;
 use redpacket_types::{ChatId, Fen, PacketId, SetId, UserId};
@@ -190,8 +190,8 @@ fn newest_dropped(context: &CommandContext<'_>, source: SetId) -> TimestampMs {
 }
 
 fn add_copy(context: &mut CommandContext<'_>, id: PacketId, packet: &Packet) {
-    // A packet that is not newer than a dropped one is a duplicate. If its copy were stored again, its
-    // shares would count twice.
+    // A packet that is not newer than a dropped one is a duplicate. If its copy were stored again,
+    // its shares would count twice.
     if packet.created <= newest_dropped(context, id.set()) {
         return;
     }

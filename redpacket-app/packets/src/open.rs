@@ -21,7 +21,8 @@ use crate::user::{User, year_of};
 
 /// Opens a packet. A user that already has a share gets the same share again.
 ///
-/// Refuses: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `WrongPassphrase`, `SoldOut`, `Expired`.
+/// Refuses: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `WrongPassphrase`, `SoldOut`,
+/// `Expired`.
 pub(crate) fn open(
     context: &mut CommandContext<'_>,
     command: &OpenPacket,

@@ -182,8 +182,9 @@ impl Packet {
 
     /// Whether `user` can open the packet, which is stored in `own_set`.
     ///
-    /// `membership` is read from the user's home, which may not know yet that it has ended. So the user's
-    /// set must also be in the audience: a set without a copy of the packet could not store the receipt.
+    /// `membership` is read from the user's home, which may not know yet that it has ended. So the
+    /// user's set must also be in the audience: a set without a copy of the packet could not store
+    /// the receipt.
     pub(crate) fn admits(&self, own_set: SetId, user: UserId, membership: Option<u64>) -> bool {
         let is_known_in_users_set =
             user.set() == own_set || self.audience.sets.contains(&user.set());

@@ -4,8 +4,8 @@
 //! then claims the share through the Raft log.
 //!
 //! These functions read committed rows without a log entry. For a linearizable read, the caller
-//! runs Raft's ReadIndex first. Every function fails with a [`LoadError`] if the store fails or a row is
-//! damaged.
+//! runs Raft's ReadIndex first. Every function fails with a [`LoadError`] if the store fails or a
+//! row is damaged.
 
 use redpacket_types::{ChatId, PacketId, SetId, UserId};
 use tercet_machine::{DecodeError, Layout, LoadError, RowSource, TimestampMs, prefix_end};
@@ -225,8 +225,8 @@ pub fn year(source: &dyn RowSource, id: UserId, year: u16) -> Result<YearView, L
     Ok(YearView { totals, luckiest })
 }
 
-/// The number of packets with a luckiest user under `prefix`, including dropped packets and those of
-/// other sets.
+/// The number of packets with a luckiest user under `prefix`, including dropped packets and those
+/// of other sets.
 pub(crate) fn count_luckiest(source: &dyn RowSource, prefix: &[u8]) -> Result<u64, LoadError> {
     let mut sum = 0_u64;
     let mut failure = None;

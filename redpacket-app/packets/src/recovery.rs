@@ -1,8 +1,8 @@
 //! What a shard does when it continues from an old copy, after a restore or a recovery.
 //!
 //! The two shards of a set continue from different moments, so they may disagree about the newest
-//! packets. The ledger decides where the money is. Such a packet is *voided*: it is dropped at once,
-//! and the server empties its escrow.
+//! packets. The ledger decides where the money is. Such a packet is *voided*: it is dropped at
+//! once, and the server empties its escrow.
 //!
 //! Notices from and to a recovered shard may be lost. They carry no money and are not repaired, but
 //! both sides remember it, so that their audits expect no complete copies.
@@ -50,7 +50,8 @@ pub(crate) fn note_lost_notices(context: &mut CommandContext<'_>) {
     context.rows.put(rows::lost_notices(), Bytes::new());
 }
 
-/// Whether this shard has received all notices, and no other shard has forgotten one that it has sent.
+/// Whether this shard has received all notices, and no other shard has forgotten one that it has
+/// sent.
 pub(crate) fn has_all_notices(source: &dyn RowSource) -> Result<bool, LoadError> {
     Ok(source.get(&rows::lost_notices())?.is_none())
 }
@@ -89,7 +90,8 @@ pub(crate) fn void_packet(
     Ok(Reply::Done)
 }
 
-/// Describes the work that becomes due when the shard is activated at `now`, one line for each kind.
+/// Describes the work that becomes due when the shard is activated at `now`, one line for each
+/// kind.
 pub(crate) fn describe_resumption(
     counts: &PacketCounts,
     source: &dyn RowSource,

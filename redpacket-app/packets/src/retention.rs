@@ -2,8 +2,8 @@
 //! ledger has booked all its credits and its refund. Only settled packets are dropped.
 //!
 //! All rows of the packet are deleted, and so are its copies in other sets. Its amounts stay in the
-//! counts of the shard and in the totals of its users. The ledger keeps the journal, and the packet's
-//! empty escrow account.
+//! counts of the shard and in the totals of its users. The ledger keeps the journal, and the
+//! packet's empty escrow account.
 //!
 //! A dropped packet must never be created again. A server creates a packet only after it has seen
 //! money in the escrow, but its command may arrive much later. So the command carries a *fence*:
@@ -189,8 +189,8 @@ pub(crate) fn drop_packet(
     Some(settled)
 }
 
-/// Reads a settled packet. Returns `None` if it is missing, is not settled, or has other rows than the
-/// command has declared.
+/// Reads a settled packet. Returns `None` if it is missing, is not settled, or has other rows than
+/// the command has declared.
 fn read_settled(
     context: &CommandContext<'_>,
     listed: &SettledPacket,

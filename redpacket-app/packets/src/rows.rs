@@ -262,8 +262,8 @@ pub(crate) enum ScanDirection {
     Backward,
 }
 
-/// Parses at most `limit` rows with keys in `from..to`. `parse` gets the key without its tag, and the
-/// value.
+/// Parses at most `limit` rows with keys in `from..to`. `parse` gets the key without its tag, and
+/// the value.
 pub(crate) fn scan<T>(
     source: &dyn RowSource,
     from: &[u8],

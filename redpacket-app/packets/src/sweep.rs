@@ -6,8 +6,8 @@
 //! directly to the ledger. It repeats this until they are marked as booked. Repetitions are
 //! harmless, because the ledger books each transfer id once.
 //!
-//! Each function reads at most `limit` items, and never more than [`MAX_SWEEP_ITEMS`]. It fails with a
-//! [`LoadError`] if the store fails, or if a row is damaged or missing.
+//! Each function reads at most `limit` items, and never more than [`MAX_SWEEP_ITEMS`]. It fails
+//! with a [`LoadError`] if the store fails, or if a row is damaged or missing.
 
 use redpacket_types::PacketId;
 use tercet_machine::{Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};

@@ -114,8 +114,8 @@ impl AdmissionControl {
         self.sign_ins_by_address.check(&key)
     }
 
-    /// Admits a request. `subject` is the id of the packet or order that it is about, or empty. Errors:
-    /// `Busy`.
+    /// Admits a request. `subject` is the id of the packet or order that it is about, or empty.
+    /// Errors: `Busy`.
     pub(crate) fn admit(
         &self,
         class: RequestClass,
@@ -135,8 +135,8 @@ impl AdmissionControl {
         Ok(AdmittedRequest { _running: running, _wait_permit: None })
     }
 
-    /// When the client should retry, or `None` if the request is admitted. A request without a `visit`
-    /// bypasses the waiting room.
+    /// When the client should retry, or `None` if the request is admitted. A request without a
+    /// `visit` bypasses the waiting room.
     fn time_to_wait_ms(&self, visit: Option<Visit>) -> Option<u64> {
         if self.load.running() > MAX_REQUESTS_IN_FLIGHT {
             return Some(BUSY_RETRY_AFTER_MS);

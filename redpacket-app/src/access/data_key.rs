@@ -1,4 +1,5 @@
-//! Gets the cluster's data key from the directory; see [`crate::keys`]. The first node to start creates it.
+//! Gets the cluster's data key from the directory; see [`crate::keys`]. The first node to start
+//! creates it.
 
 use std::time::Duration;
 
@@ -30,8 +31,8 @@ fn stored(directory: &Directory) -> Result<Bytes, Failure> {
     directory.read_machine(|state| state.machine.wrapped_key().clone())
 }
 
-/// Returns the data key. It waits for the directory's leader only if this node's replica does not have
-/// the key.
+/// Returns the data key. It waits for the directory's leader only if this node's replica does not
+/// have the key.
 pub(crate) async fn load(
     directory: &Directory,
     session_keys: &SessionKeys,
@@ -76,8 +77,8 @@ async fn replace(directory: &Directory, previous: Bytes, wrapped: Bytes) -> Resu
 
 /// Encrypts the data key under this node's first session key, once the directory has a leader.
 ///
-/// It returns only if this node has started from an outdated replica, and the other nodes have meanwhile
-/// switched to a session key that this one lacks.
+/// It returns only if this node has started from an outdated replica, and the other nodes have
+/// meanwhile switched to a session key that this one lacks.
 pub(crate) async fn maintain(directory: &Directory, session_keys: &SessionKeys) -> WrongSessionKey {
     while let Err(failure) = rewrap(directory, session_keys).await {
         tracing::debug!(%failure, "cannot check the data key; retrying");

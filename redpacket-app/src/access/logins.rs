@@ -1,8 +1,8 @@
 //! Reads and changes logins, and checks that a session has not been ended. A *login* is the record
 //! with a user's username, credentials and sessions.
 //!
-//! Every request needs that check. It reads a local row, so a session ends on each node of the user's
-//! set as soon as the node has applied the change.
+//! Every request needs that check. It reads a local row, so a session ends on each node of the
+//! user's set as soon as the node has applied the change.
 
 use std::sync::Arc;
 

@@ -51,8 +51,8 @@ pub(crate) struct AccessNode {
 
 impl AccessNode {
     /// Checks that a caller with this token may put this amount into a wallet. Only trusted
-    /// programs (`--program-key-file`) may, unless the node runs with `--open-registration`. Refuses:
-    /// `BadField`, `FundingClosed`, `FundTooLarge`.
+    /// programs (`--program-key-file`) may, unless the node runs with `--open-registration`.
+    /// Refuses: `BadField`, `FundingClosed`, `FundTooLarge`.
     pub(crate) fn check_funding(&self, fen: i64, token: Option<&str>) -> Result<(), RequestError> {
         if fen < 0 {
             Err(RequestError::BadField)

@@ -1,8 +1,9 @@
-//! Hashes the passwords of accounts with Argon2id, and verifies them with a limit on wrong attempts.
+//! Hashes the passwords of accounts with Argon2id, and verifies them with a limit on wrong
+//! attempts.
 //!
-//! The ledger accepts or counts each attempt before its result is shown, so all nodes share one count.
-//! After a few wrong attempts the user must wait before each further one. The waits grow; see
-//! [`redpacket_ledger::limits::PASSWORD_DELAYS_MS`].
+//! The ledger accepts or counts each attempt before its result is shown, so all nodes share one
+//! count. After a few wrong attempts the user must wait before each further one. The waits grow;
+//! see [`redpacket_ledger::limits::PASSWORD_DELAYS_MS`].
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Credentials of programs, which are trusted backend clients. A program may use the ledger's
 //! service, fund wallets and act for every user.
 //!
-//! A credential has the form `NAME.SECRET`. Each file that is given with `--program-key-file` contains one.
-//! A program sends it as `authorization: Bearer NAME.SECRET`.
+//! A credential has the form `NAME.SECRET`. Each file that is given with `--program-key-file`
+//! contains one. A program sends it as `authorization: Bearer NAME.SECRET`.
 //!
 //! Each program has its own credential, so that it can be revoked separately and the log can name
 //! the program. A credential is not a signing key, so a stolen one cannot be used to forge session

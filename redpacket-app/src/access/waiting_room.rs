@@ -6,15 +6,17 @@
 //!                                          └─ not yet: keeps the number, and is told when to retry
 //! ```
 //!
-//! As in WeChat's DAGOR, the unit of admission is a person's whole task and not a single call, and the
-//! rate of admission follows the delay of the run queues. DAGOR ranks people by a hash. Here they take
-//! numbers, so nobody waits much longer than those who came before.
+//! As in WeChat's DAGOR, the unit of admission is a person's whole task and not a single call, and
+//! the rate of admission follows the delay of the run queues. DAGOR ranks people by a hash. Here
+//! they take numbers, so nobody waits much longer than those who came before.
 //!
-//! People retry up to ten seconds after their number was called, or never. So a token bucket keeps the
-//! actual admissions at the rate: it spreads a burst of late retries, and gives unused turns to whoever asks.
+//! People retry up to ten seconds after their number was called, or never. So a token bucket keeps
+//! the actual admissions at the rate: it spreads a burst of late retries, and gives unused turns to
+//! whoever asks.
 //!
-//! There are two lines: one for sends, and one for taps and lists. The senders are throttled first, because
-//! each new packet makes a whole chat tap. So a packet that was admitted can be opened by everybody.
+//! There are two lines: one for sends, and one for taps and lists. The senders are throttled first,
+//! because each new packet makes a whole chat tap. So a packet that was admitted can be opened by
+//! everybody.
 
 use std::time::Duration;
 
@@ -36,16 +38,16 @@ const TAPPERS: Pacing = Pacing { max_delay: MAX_DELAY_FOR_TAPS, change_per_s: 0.
 const MAX_TAPS_PER_SEND: f64 = 100.0;
 /// The rate falls at most this many times as fast as it rises when there is no delay.
 const MAX_EXCESS: f64 = 3.0;
-/// The rate rises this many times as fast while the node is calm. A higher factor would overload the
-/// node before the taps on the new packets arrive.
+/// The rate rises this many times as fast while the node is calm. A higher factor would overload
+/// the node before the taps on the new packets arrive.
 const CALM_SPEEDUP: f64 = 3.0;
 /// Retry-after time of a person whose number is called, but for whom the token bucket is empty.
 const LATECOMER_WAIT: Duration = Duration::from_secs(1);
 /// A rate counts as unused if it is more than this many times the rate at which people enter.
 const UNUSED_FACTOR: f64 = 3.0;
-/// A line whose wait is this long tolerates twice the delay, and a longer one up to `MAX_TOLERANCE` times
-/// the delay. A packet causes work on all nodes, so the busiest node would otherwise starve its own
-/// senders in favour of those of the other nodes.
+/// A line whose wait is this long tolerates twice the delay, and a longer one up to `MAX_TOLERANCE`
+/// times the delay. A packet causes work on all nodes, so the busiest node would otherwise starve
+/// its own senders in favour of those of the other nodes.
 const PATIENCE_S: f64 = 100.0;
 const MAX_TOLERANCE: f64 = 4.0;
 /// A lull that is shorter than this is part of the peak.
@@ -79,7 +81,8 @@ impl Visit {
     }
 }
 
-/// The waiting room of a node. When it is full, it evicts the person who has not asked for the longest time.
+/// The waiting room of a node. When it is full, it evicts the person who has not asked for the
+/// longest time.
 pub(super) struct WaitingRoom {
     senders: Line,
     tappers: Line,
@@ -96,7 +99,8 @@ impl WaitingRoom {
         }
     }
 
-    /// Admits a request, or returns the time after which to retry. `delay` is that of the run queues.
+    /// Admits a request, or returns the time after which to retry. `delay` is that of the run
+    /// queues.
     pub(super) fn enter(
         &mut self,
         visit: Visit,
@@ -123,7 +127,8 @@ impl WaitingRoom {
 struct Pacing {
     /// Above this delay the rate falls, and below it rises.
     max_delay: Duration,
-    /// The fraction by which the rate rises in a second without any delay, and falls at twice `max_delay`.
+    /// The fraction by which the rate rises in a second without any delay, and falls at twice
+    /// `max_delay`.
     change_per_s: f64,
     min_rate: f64,
 }
@@ -207,7 +212,8 @@ impl Line {
             // Nobody is waiting. Under overload, the limit starts from the present rate of entries.
             return if excess > 0.0 { Some(self.entry_rate) } else { None };
         }
-        // A rate that people do not use says nothing about the node's capacity, so it does not rise.
+        // A rate that people do not use says nothing about the node's capacity, so it does not
+        // rise.
         if is_unused && excess < 0.0 {
             return self.rate;
         }

@@ -29,7 +29,8 @@ use crate::pay::merchant_keys;
 
 // One caller can send two of the largest requests at a time.
 const _: () = assert!(MAX_TRUSTED_SHARE_BYTES > 2 * MAX_WIRE_BYTES);
-// A budget lets a caller use only as much as remains free, so no share can exceed half of its total.
+// A budget lets a caller use only as much as remains free, so no share can exceed half of its
+// total.
 const _: () = assert!(2 * MAX_TRUSTED_SHARE_BYTES <= MAX_TRUSTED_BYTES);
 const _: () = assert!(2 * MAX_CUSTOMER_SHARE_BYTES <= MAX_CUSTOMER_BYTES);
 const _: () = assert!(2 * MAX_ANONYMOUS_SHARE_BYTES <= MAX_ANONYMOUS_BYTES);

@@ -1,5 +1,5 @@
-//! Logs the failed calls of both APIs at the node that the client has called, and adds a request id to
-//! their responses.
+//! Logs the failed calls of both APIs at the node that the client has called, and adds a request id
+//! to their responses.
 
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;

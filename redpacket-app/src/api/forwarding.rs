@@ -6,8 +6,9 @@
 //! ```
 //!
 //! A handler knows best which id of its request names the set. So each request runs at its entry
-//! node first, where it ends early with [`Failure::Elsewhere`]. The entry node charges the request's
-//! memory and its address. The set's node checks the credentials again, and admits the request.
+//! node first, where it ends early with [`Failure::Elsewhere`]. The entry node charges the
+//! request's memory and its address. The set's node checks the credentials again, and admits the
+//! request.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -160,7 +161,8 @@ pub(super) async fn forward(
     }
 }
 
-/// The set to which the request must be forwarded, if its handler has ended with [`Failure::Elsewhere`].
+/// The set to which the request must be forwarded, if its handler has ended with
+/// [`Failure::Elsewhere`].
 fn home_set(response: &Response) -> Option<SetId> {
     let header = response.headers().get(HOME_SET)?;
     header.to_str().ok()?.parse().ok().map(SetId)
@@ -238,7 +240,8 @@ impl EntryNode {
         response
     }
 
-    /// A body that begins with `first`, and reads each further part from `node` when the client needs it.
+    /// A body that begins with `first`, and reads each further part from `node` when the client
+    /// needs it.
     fn streamed_body(&self, replica: &Arc<RaftNode>, node: Leader, first: ResponsePart) -> Body {
         let remote = first.stream.map(|id| RemoteStream {
             replica: Arc::clone(replica),
@@ -327,7 +330,8 @@ impl Drop for RemoteStream {
 /// The readers of each open stream send their requests for its next part here.
 type Streams = Mutex<BTreeMap<u64, mpsc::Sender<oneshot::Sender<ResponsePart>>>>;
 
-/// Runs the requests that other nodes forward to this one. The handlers limit the number of streams.
+/// Runs the requests that other nodes forward to this one. The handlers limit the number of
+/// streams.
 pub(super) struct ForwardedRequests {
     http: Router,
     grpc: Router,

@@ -24,7 +24,8 @@ pub(crate) fn node_name(node: u64) -> String {
 }
 
 /// What a node can report about itself as soon as its shards are open. Its services start only once
-/// it has the data key, and a new node gets that only after an operator has seen its status and added it.
+/// it has the data key, and a new node gets that only after an operator has seen its status and
+/// added it.
 pub(crate) struct OpenedNode {
     pub(crate) replica: Arc<RaftNode>,
     pub(crate) identity: TlsIdentity,

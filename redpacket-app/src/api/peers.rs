@@ -55,8 +55,8 @@ impl PeerService {
             }
             PeerCall::Set => {
                 let app = self.app_cell.get()?;
-                // The call is counted only to measure the delay, and not as running. Otherwise calls that
-                // wait for one set could fill the node's limit, and keep all phones out.
+                // The call is counted only to measure the delay, and not as running. Otherwise
+                // calls that wait for one set could fill the node's limit, and keep all phones out.
                 drop(app.load.begin_request());
                 Some(app.sets.answer(body, call_table::run).await)
             }

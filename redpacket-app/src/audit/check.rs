@@ -1,5 +1,5 @@
-//! One audit of a set. Each of its shards checks its own rows, and what it reads is compared with the
-//! other shard.
+//! One audit of a set. Each of its shards checks its own rows, and what it reads is compared with
+//! the other shard.
 //!
 //! ```text
 //!  snapshot of the packet shard   each packet that is open or newly settled ──> its escrow

@@ -77,8 +77,8 @@ async fn read(shards: &SetShards, peer: ShardId) -> Result<Clearing, Failure> {
         let before = outbox_of(ledger, peer);
         let accounts = read_accounts(ledger, peer)?;
         let after = outbox_of(ledger, peer);
-        // An empty outbox has no position that would reveal a payment that was sent and delivered in
-        // between, so then the accounts are read twice.
+        // An empty outbox has no position that would reveal a payment that was sent and delivered
+        // in between, so then the accounts are read twice.
         if before == after && (after.is_some() || accounts == read_accounts(ledger, peer)?) {
             return Ok(Clearing { accounts, in_outbox: after.map_or(0, |(_, waiting)| waiting) });
         }

@@ -1,4 +1,5 @@
-//! An operator's audit of several sets. This node asks each set for an audit, and adds up the reports.
+//! An operator's audit of several sets. This node asks each set for an audit, and adds up the
+//! reports.
 
 use std::sync::Arc;
 
@@ -95,8 +96,8 @@ impl<T: Clone + Send + Sync + 'static> OperatorJobs<T> {
         }
     }
 
-    /// Begins `work` as a new job, and returns the job with its number. The work is cancelled once the
-    /// job is evicted and nobody waits for it.
+    /// Begins `work` as a new job, and returns the job with its number. The work is cancelled once
+    /// the job is evicted and nobody waits for it.
     fn start<W>(&self, work: impl FnOnce(JobProgress) -> W) -> (u64, StartedJob<T>)
     where
         W: Future<Output = Result<T, Failure>> + Send + 'static,

@@ -6,8 +6,8 @@
 //! while an operator waits for it. A job continues from the [`Checkpoint`] of the last one that
 //! found no damage. A *full* audit is one from the empty checkpoint.
 //!
-//! The cost of a periodic audit is proportional to what has happened since the last one. So it checks a
-//! live packet fully only once that has ended, and until then only its credits.
+//! The cost of a periodic audit is proportional to what has happened since the last one. So it
+//! checks a live packet fully only once that has ended, and until then only its credits.
 
 mod check;
 mod checkpoint;
@@ -94,9 +94,9 @@ impl Jobs {
         self.requested > self.ended
     }
 
-    /// Returns the job for which a caller waits: `job` if it was requested before, and otherwise the
-    /// next one, which covers everything that was acknowledged before now. Callers that want a full
-    /// audit join one that is running.
+    /// Returns the job for which a caller waits: `job` if it was requested before, and otherwise
+    /// the next one, which covers everything that was acknowledged before now. Callers that want a
+    /// full audit join one that is running.
     fn request(&mut self, job: u64, is_full: bool) -> u64 {
         if job > self.base && job <= self.requested {
             return job;

@@ -72,7 +72,8 @@ impl Host {
                 }
 
                 let shards = self.voting_shards(&app, set);
-                // A damaged replica is no reason to decline: the other one may be the last intact copy.
+                // A damaged replica is no reason to decline: the other one may be the last intact
+                // copy.
                 self.decline_leadership(set, shards.is_none());
                 if let Some(shards) = shards
                     && !shards.is_damaged()
@@ -117,8 +118,8 @@ impl Host {
         })
     }
 
-    /// Sets whether this node's replicas decline to lead. A node with only one shard of a set declines,
-    /// so that it is not handed a leadership that it would transfer back at once.
+    /// Sets whether this node's replicas decline to lead. A node with only one shard of a set
+    /// declines, so that it is not handed a leadership that it would transfer back at once.
     fn decline_leadership(&self, set: SetId, declines: bool) {
         if let Some(ledger) = self.ledgers.borrow().get(&set.ledger_shard()) {
             ledger.decline_leadership(declines);
@@ -128,8 +129,9 @@ impl Host {
         }
     }
 
-    /// Steps down in both shards of a set. Requests and workers follow the leaders, so a node that does
-    /// not serve the set must not lead. An interrupted move leaves such a node, and so does damage.
+    /// Steps down in both shards of a set. Requests and workers follow the leaders, so a node that
+    /// does not serve the set must not lead. An interrupted move leaves such a node, and so does
+    /// damage.
     fn give_up_leadership(&self, replica: &Arc<RaftNode>, set: SetId) {
         let leads_ledger =
             self.ledgers.borrow().get(&set.ledger_shard()).is_some_and(RaftGroup::is_leader);

@@ -128,7 +128,8 @@ struct Workers<'a> {
 }
 
 impl Workers<'_> {
-    /// Starts a task as soon as the set is not suspended. An activated set is never suspended again.
+    /// Starts a task as soon as the set is not suspended. An activated set is never suspended
+    /// again.
     fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         let shards = Arc::clone(self.shards);
         let mut stop = self.stop.clone();

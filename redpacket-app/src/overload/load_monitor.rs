@@ -1,8 +1,8 @@
 //! Measures how busy a node is: by the time that a task waits for a processor.
 //!
-//! A probe passes through the run queue of the phones' threads, and through that of replication. Its
-//! delay does not depend on the speed of the machine. It is local, so a set that is down does not make
-//! this node refuse the users of others.
+//! A probe passes through the run queue of the phones' threads, and through that of replication.
+//! Its delay does not depend on the speed of the machine. It is local, so a set that is down does
+//! not make this node refuse the users of others.
 //!
 //! Source: Zhou et al., "Overload control for scaling WeChat microservices", SoCC 2018 (DAGOR).
 
@@ -20,7 +20,8 @@ use crate::limits::{MAX_DELAY_FOR_SENDS, MAX_DELAY_FOR_TAPS};
 const PROBE_EVERY: Duration = Duration::from_millis(20);
 /// The delay is an average over about this time.
 const SMOOTHING: Duration = Duration::from_millis(200);
-/// A probe's delay is ignored if there are fewer requests than this: it then has another cause than load.
+/// A probe's delay is ignored if there are fewer requests than this: it then has another cause than
+/// load.
 const MIN_WAITING_REQUESTS: usize = 16;
 /// A peak lasts this long after somebody had to wait. The waiting room keeps the delay low, so the
 /// delay alone would not show it.
@@ -78,7 +79,8 @@ impl LoadMonitor {
         Self { load: Arc::default(), replication: Handle::current() }
     }
 
-    /// Counts a request of a phone, or a call of another set. Must be called on the phones' threads.
+    /// Counts a request of a phone, or a call of another set. Must be called on the phones'
+    /// threads.
     pub(crate) fn begin_request(&self) -> RunningRequest {
         let now = Instant::now();
         let mut load = self.load.lock();
@@ -108,7 +110,8 @@ impl LoadMonitor {
         self.load.lock().refused_at = Some(Instant::now());
     }
 
-    /// Whether the node is overloaded, so that an open sends its credit to the queue instead of booking it.
+    /// Whether the node is overloaded, so that an open sends its credit to the queue instead of
+    /// booking it.
     pub(crate) fn is_in_peak(&self) -> bool {
         let now = Instant::now();
         let load = self.load.lock();
@@ -125,7 +128,8 @@ impl LoadMonitor {
     }
 
     async fn probe(self) {
-        // Tokio runs a new task next. Only after a yield does it queue behind all tasks that are ready.
+        // Tokio runs a new task next. Only after a yield does it queue behind all tasks that are
+        // ready.
         yield_now().await;
         if !tercet_runtime::is_simulated() {
             // This fails only while the node stops.
@@ -145,7 +149,8 @@ mod tests {
 
     use super::*;
 
-    /// Lets the runtime run its tasks once in each `delay_ms` for two seconds, while `arrivals` requests arrive.
+    /// Lets the runtime run its tasks once in each `delay_ms` for two seconds, while `arrivals`
+    /// requests arrive.
     async fn run(monitor: &LoadMonitor, delay_ms: u64, arrivals: usize) {
         for _ in 0..2000 / delay_ms {
             (0..arrivals).for_each(|_| drop(monitor.begin_request()));

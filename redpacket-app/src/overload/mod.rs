@@ -1,5 +1,5 @@
-//! The state of load that all systems share: how busy the node is, what an operator has turned off, and
-//! rate limits. `access` uses them to decide which requests are admitted.
+//! The state of load that all systems share: how busy the node is, what an operator has turned off,
+//! and rate limits. `access` uses them to decide which requests are admitted.
 
 pub(crate) mod degradation;
 mod load_monitor;
@@ -10,7 +10,8 @@ pub(crate) use load_monitor::{LoadMonitor, RunningRequest};
 /// What a request is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestClass {
-    /// Payments, balances, the state of payments and shares, and event streams. These never wait in line.
+    /// Payments, balances, the state of payments and shares, and event streams. These never wait in
+    /// line.
     Money,
     /// Opening a packet.
     Open,

@@ -98,10 +98,11 @@ impl<K: Eq + Hash> Default for GuessLimiter<K> {
 
 impl<K: Eq + Hash> GuessLimiter<K> {
     /// Counts a guess as wrong. Callers count it before they compare the passphrase, and undo that
-    /// with [`Self::uncount`]. The check and the count share one lock, so concurrent requests get no
-    /// additional guesses.
+    /// with [`Self::uncount`]. The check and the count share one lock, so concurrent requests get
+    /// no additional guesses.
     ///
-    /// Errors: `LockedOut` if `key` has had too many wrong guesses recently. Nothing is counted then.
+    /// Errors: `LockedOut` if `key` has had too many wrong guesses recently. Nothing is counted
+    /// then.
     pub(crate) fn count(&self, key: K, now: Instant) -> Result<(), LockedOut> {
         let mut by_key = self.0.lock();
         let guesses =

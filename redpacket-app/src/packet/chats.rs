@@ -271,7 +271,8 @@ impl Chats {
         self.show_change(chat).await
     }
 
-    /// Waits until this node has applied the notice of a change, so that the user's next request sees it.
+    /// Waits until this node has applied the notice of a change, so that the user's next request
+    /// sees it.
     async fn show_change(&self, chat: ChatId) -> Result<(), Failure> {
         if chat.set() == self.shards.id {
             return Ok(());
@@ -329,8 +330,8 @@ impl Chats {
             .map(|set| shard.wait_delivered(index, set.packet_shard(), CHAT_NOTICE_TIMEOUT))
             .collect();
 
-        // The last delivery is the one to the former member's set. A removed member can open packets
-        // until it has arrived, so a removal is not confirmed before that.
+        // The last delivery is the one to the former member's set. A removed member can open
+        // packets until it has arrived, so a removal is not confirmed before that.
         let is_last_delivered = join_all(deliveries).await.pop();
         if matches!(command, Command::RemoveFromChat { .. }) && is_last_delivered == Some(false) {
             return Err(Failure::Unknown("the member's set does not know it yet".to_owned()));

@@ -1,6 +1,7 @@
 //! The feed of one phone: the user's whole state, and then each change of it.
 //!
-//! Invariant: a feed subscribes before it reads the state, so it misses nothing. A change may be in both.
+//! Invariant: a feed subscribes before it reads the state, so it misses nothing. A change may be in
+//! both.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -41,7 +42,8 @@ pub(crate) struct Feed {
     /// The chats that the phone has, each with the user's membership.
     memberships: BTreeMap<ChatId, u64>,
     balance: Option<Balance>,
-    /// The shares that have not arrived, with the status that the phone was last sent, newest first.
+    /// The shares that have not arrived, with the status that the phone was last sent, newest
+    /// first.
     waiting: VecDeque<ListedItem<ReceivedShare>>,
     /// The status of a share can change without a change of the wallet.
     next_share_check: Instant,
@@ -62,7 +64,8 @@ impl Feed {
         }
     }
 
-    /// Waits for events; there may be none. It is safe to cancel. Fails if this node cannot read a shard.
+    /// Waits for events; there may be none. It is safe to cancel. Fails if this node cannot read a
+    /// shard.
     pub(crate) async fn next(&mut self) -> Result<Vec<FeedEvent>, Failure> {
         let mut events = Vec::new();
         tokio::select! {

@@ -4,7 +4,8 @@
 //!  apply ── changed rows ──> pending changes ── read once ──> the mailbox of each phone that it concerns
 //! ```
 //!
-//! Invariant: no change is lost. If one of these buffers overflows, its phones reload their whole state.
+//! Invariant: no change is lost. If one of these buffers overflows, its phones reload their whole
+//! state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -104,7 +105,8 @@ pub(crate) struct Notifier {
     pending: Mutex<BTreeSet<(SetId, SetChange)>>,
     has_pending: Notify,
     topics: Mutex<BTreeMap<(SetId, Topic), Mailboxes>>,
-    /// The phones that still have to reload their state. Reloading all at once would stall the node.
+    /// The phones that still have to reload their state. Reloading all at once would stall the
+    /// node.
     stale: Mutex<Mailboxes>,
     /// The number of subscriptions. While it is zero, no changes are recorded.
     subscriptions: AtomicUsize,

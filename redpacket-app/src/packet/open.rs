@@ -12,8 +12,8 @@
 //!
 //! A popular packet gets far more opens than it has shares. Results that never change are answered
 //! from local rows, and cached by the users' homes (see [`super::visits`]). Only an open that may
-//! still get a share is written to the Raft log. A refusal that may be out of date is confirmed by a
-//! linearizable read.
+//! still get a share is written to the Raft log. A refusal that may be out of date is confirmed by
+//! a linearizable read.
 
 use std::sync::Arc;
 
@@ -67,8 +67,8 @@ pub(crate) enum OpenOutcome {
         #[bilrost(2)]
         progress: CreditProgress,
     },
-    /// The user has no share. `claimants` are all users with one, or none if the node has not applied
-    /// all claims yet.
+    /// The user has no share. `claimants` are all users with one, or none if the node has not
+    /// applied all claims yet.
     #[bilrost(tag(3), message)]
     SoldOut {
         #[bilrost(1)]
@@ -192,8 +192,8 @@ pub(super) struct PacketOpener {
 }
 
 impl PacketOpener {
-    /// The progress of an earlier claim. If its credit is neither booked nor queued, this call tries
-    /// again to book it.
+    /// The progress of an earlier claim. If its credit is neither booked nor queued, this call
+    /// tries again to book it.
     async fn progress_of(&self, credit: &Credit) -> Result<CreditProgress, Failure> {
         let stored =
             self.shard.read_local(|state| read::credit(state.rows, credit.packet, credit.share))?;
@@ -227,7 +227,8 @@ impl PacketOpener {
         CreditProgress::Waiting
     }
 
-    /// Tries to book the credit. Returns `None` if it has not left the escrow within a short timeout.
+    /// Tries to book the credit. Returns `None` if it has not left the escrow within a short
+    /// timeout.
     async fn try_book(&self, credit: &Credit) -> Option<CreditProgress> {
         match self.ledger_writer.credit(credit, IMMEDIATE_CREDIT_TIMEOUT).await {
             Ok(Booking::Settled) => {

@@ -12,9 +12,9 @@
 //! credit itself.
 //!
 //! A claim is queued again once it has waited `--resend-after-ms` longer than the oldest message in
-//! the queue. Its own message must then be gone, as after a purge, or a recovery or restore of either
-//! server. While the ledger is down, the messages age with their claims, so few duplicates are
-//! added: one after ten times that delay.
+//! the queue. Its own message must then be gone, as after a purge, or a recovery or restore of
+//! either server. While the ledger is down, the messages age with their claims, so few duplicates
+//! are added: one after ten times that delay.
 
 use std::sync::Arc;
 
@@ -113,7 +113,8 @@ impl ClaimSweep {
         }
     }
 
-    /// Queues the claims again that were queued so long ago that the queue must have lost their messages.
+    /// Queues the claims again that were queued so long ago that the queue must have lost their
+    /// messages.
     async fn requeue_lost(&self) -> Result<(), Failure> {
         // The age is `u64::MAX` if it is unknown.
         let oldest_message_ms = self.queues.take_oldest_credit_ms();

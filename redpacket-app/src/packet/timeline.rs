@@ -57,7 +57,8 @@ pub(crate) fn read_timeline(
     })
 }
 
-/// Adds the claims that `viewer` may see. Without one, the item is as all members of its chat see it.
+/// Adds the claims that `viewer` may see. Without one, the item is as all members of its chat see
+/// it.
 pub(super) fn with_claims(
     rows: &dyn RowSource,
     viewer: Option<UserId>,
@@ -85,8 +86,8 @@ pub(super) fn with_claims(
     Ok(TimelineItem { item, claims, luckiest })
 }
 
-/// As [`with_claims`], for the copy of a packet of another set. This set knows only the claims of its
-/// own users.
+/// As [`with_claims`], for the copy of a packet of another set. This set knows only the claims of
+/// its own users.
 fn with_own_claim(
     rows: &dyn RowSource,
     viewer: Option<UserId>,

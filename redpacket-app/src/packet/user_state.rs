@@ -1,7 +1,7 @@
 //! The state of a user: everything that a phone shows, read at once from local rows.
 //!
-//! It has only the newest items of each list. A payment for an older item is still noticed, because it
-//! changes the balance.
+//! It has only the newest items of each list. A payment for an older item is still noticed, because
+//! it changes the balance.
 
 use std::sync::Arc;
 

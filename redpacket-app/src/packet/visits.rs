@@ -220,8 +220,8 @@ impl RedPacket {
             return status;
         }
 
-        // No money depends on the index, so the reply need not wait for it. A peak skips it, because an
-        // index entry costs the ledger as much as the credit that was deferred.
+        // No money depends on the index, so the reply need not wait for it. A peak skips it,
+        // because an index entry costs the ledger as much as the credit that was deferred.
         if !self.load.is_in_peak() {
             let pending = self.tenpay.pending.clone();
             let credit = *credit;
@@ -300,7 +300,8 @@ pub(crate) struct GetPacket {
 }
 
 impl GetPacket {
-    /// Whether a possibly stale view will do. A user who has just opened the packet must see the share.
+    /// Whether a possibly stale view will do. A user who has just opened the packet must see the
+    /// share.
     fn is_recent_enough(&self, view: &PacketView) -> bool {
         !self.may_have_share
             || view.progress.phase != PacketPhase::Live

@@ -25,7 +25,8 @@ pub(crate) trait Payment {
 }
 
 impl Pay {
-    /// Makes a payment once. The caller is authenticated as its payer. Refuses: as [`Payment::book`].
+    /// Makes a payment once. The caller is authenticated as its payer. Refuses: as
+    /// [`Payment::book`].
     pub(crate) async fn submit<P: Payment>(
         &self,
         payment: P,

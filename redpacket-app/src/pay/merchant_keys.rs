@@ -133,7 +133,8 @@ impl MerchantKeys {
         STANDARD.encode(HmacKey::new(key).sign(&[id.as_bytes(), b".", body.as_bytes()]))
     }
 
-    /// Checks that `key` authorizes calls for `merchant`. Refuses: `BadToken`. Errors: `NotApplied`.
+    /// Checks that `key` authorizes calls for `merchant`. Refuses: `BadToken`. Errors:
+    /// `NotApplied`.
     pub(crate) async fn check(
         &self,
         key: Option<&str>,

@@ -99,8 +99,8 @@ fn next_attempt(
     Ok(NextAttempt::Repeat(last_returned.unwrap_or_else(|| payment_id(order, payer, 0))))
 }
 
-/// Whether the money of an attempt has come back, or `None` if it has never left. An order's id names
-/// its merchant's set.
+/// Whether the money of an attempt has come back, or `None` if it has never left. An order's id
+/// names its merchant's set.
 fn was_returned(
     rows: &dyn RowSource,
     order: OrderId,
@@ -291,7 +291,8 @@ impl MerchantOrders {
         }
     }
 
-    /// The checks that a repeated payment must skip. Refuses: `OrderPaid`, `OrderClosed`, `TooRisky`.
+    /// The checks that a repeated payment must skip. Refuses: `OrderPaid`, `OrderClosed`,
+    /// `TooRisky`.
     async fn check_new_attempt(&self, view: &OrderView, payer: AccountId) -> Result<(), Failure> {
         match view.state() {
             OrderState::Open => {}

@@ -100,8 +100,8 @@ async fn configure(
     let generation = keys.generation(merchant, registration.renew_keys).await?;
     let url = pay.orders.merchant(merchant).await?.webhook_url;
 
-    // Give the new secret to the webhooks that wait for a retry. A failure is ignored: the old key is
-    // already invalid, so the merchant must get the new one even if the queue is down. The next
+    // Give the new secret to the webhooks that wait for a retry. A failure is ignored: the old key
+    // is already invalid, so the merchant must get the new one even if the queue is down. The next
     // webhook corrects the subscription.
     if registration.renew_keys && !url.is_empty() {
         let target = WebhookTarget { merchant, url, generation };

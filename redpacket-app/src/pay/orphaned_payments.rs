@@ -44,7 +44,8 @@ impl OrphanedPayments {
         Self { after_ms, stuck: Arc::default() }
     }
 
-    /// How many payments the last search could not refund. `None` unless this node leads the ledger.
+    /// How many payments the last search could not refund. `None` unless this node leads the
+    /// ledger.
     pub(crate) fn stuck(&self) -> Option<u64> {
         *self.stuck.lock()
     }

@@ -79,8 +79,8 @@ fn was_created_for(
     Ok(terms.is_some_and(|terms| terms.payer.0 == payer.0 && !terms.is_orphaned()))
 }
 
-/// The status as far as the ledger records it. It is `Sent` only once all money has left the escrow;
-/// until then only the packet's shard has that information.
+/// The status as far as the ledger records it. It is `Sent` only once all money has left the
+/// escrow; until then only the packet's shard has that information.
 fn ledger_status(
     rows: &dyn RowSource,
     order: OrderId,

@@ -73,8 +73,8 @@ impl Payment for PacketTerms {
         Ok(if is_booked { Some(()) } else { None })
     }
 
-    /// Refuses: as [`check_terms`] and [`PacketLimits::check`]; `PasswordNeeded`; as [`PacketSender::send`];
-    /// `LockedOut`, `PasswordWrong`.
+    /// Refuses: as [`check_terms`] and [`PacketLimits::check`]; `PasswordNeeded`; as
+    /// [`PacketSender::send`]; `LockedOut`, `PasswordWrong`.
     async fn book(&self, pay: &Pay, password: &str) -> Result<SentPacket, Failure> {
         check_terms(self)?;
         let sender = &pay.packet_sender;
@@ -116,7 +116,8 @@ impl PacketSender {
     /// same packet, and does not create it again if it was dropped.
     ///
     /// Refuses: `AlreadyExists`, `UserUnknown`, `ChatUnknown`, `NotMember`, `TooRisky`; then as the
-    /// ledger's `CheckPassword` and `PayPacket`. Each refusal but that of the password uses the order up.
+    /// ledger's `CheckPassword` and `PayPacket`. Each refusal but that of the password uses the
+    /// order up.
     async fn send(
         &self,
         terms: PacketTerms,

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! There are only a million passwords, so no slow hash could protect them. The key protects them
-//! against somebody who steals the rows, and the ledger's attempt counter against somebody who steals
-//! a session.
+//! against somebody who steals the rows, and the ledger's attempt counter against somebody who
+//! steals a session.
 //!
 //! Invariant: nothing depends on whether an attempt was correct until the ledger has answered it.
 
@@ -91,8 +91,8 @@ impl PaymentPasswords {
         self.authorize(user, password, |attempt| submit_attempt(&self.ledger_writer, attempt)).await
     }
 
-    /// As [`Self::check_if_set`], without a log entry of its own: `pay` must link the attempt to its
-    /// payment, and return the ledger's refusal.
+    /// As [`Self::check_if_set`], without a log entry of its own: `pay` must link the attempt to
+    /// its payment, and return the ledger's refusal.
     ///
     /// The hash is read from local rows. If the ledger has a newer one, `pay` is called again.
     pub(crate) async fn authorize<T, F: Future<Output = Result<T, Failure>>>(

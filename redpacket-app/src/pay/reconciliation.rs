@@ -111,8 +111,8 @@ fn read_page(
     Ok((rows, page.next.map(|next| StatementQuery { cursor: Some(next), ..query })))
 }
 
-/// The merchant's number for the refund that a journal entry has booked, as a field of the file. Empty for
-/// other entries.
+/// The merchant's number for the refund that a journal entry has booked, as a field of the file.
+/// Empty for other entries.
 fn refund_number(
     shards: &SetShards,
     order: Option<OrderId>,

@@ -7,9 +7,10 @@
 //! They follow the Standard Webhooks specification. The subscription has the merchant's secret, and
 //! the queue signs each attempt with the current time.
 //!
-//! The ledger stores the merchant's address, and the subscription is only a copy. Its filter is a hash
-//! of the address and of the generation of the secret, and is checked before each publish. So if the
-//! queue has lost the subscription, or has an older one after a restore, it is created again.
+//! The ledger stores the merchant's address, and the subscription is only a copy. Its filter is a
+//! hash of the address and of the generation of the secret, and is checked before each publish. So
+//! if the queue has lost the subscription, or has an older one after a restore, it is created
+//! again.
 //!
 //! The queue signs only what this server has signed with the subscription's publisher key. So the
 //! permission to publish to the topic is not enough to forge a webhook.
@@ -36,8 +37,8 @@ use crate::pay::merchant_keys::{KeyGeneration, MerchantKeys};
 use crate::queues::Queues;
 use crate::sets::LedgerShard;
 
-/// The queue's refusals if it lacks a merchant's subscription: the topic or the subscription does not
-/// exist, the topic has no subscription, none matches, or the topic's name is unknown.
+/// The queue's refusals if it lacks a merchant's subscription: the topic or the subscription does
+/// not exist, the topic has no subscription, none matches, or the topic's name is unknown.
 const NO_WEBHOOK_REFUSALS: [u16; 5] = [51, 55, 63, 64, 20_002];
 /// How often to try to publish an event that matches no subscription.
 const PUBLISH_ATTEMPTS: usize = 3;
@@ -98,8 +99,9 @@ fn subscription_name(merchant: AccountId) -> String {
 }
 
 impl WebhookPublisher {
-    /// Updates the merchant's subscription to match `target`. Without a URL the subscription is removed,
-    /// with the webhooks that wait for a retry. Refuses: `WebhookUrlInvalid`. Errors: `Unknown`.
+    /// Updates the merchant's subscription to match `target`. Without a URL the subscription is
+    /// removed, with the webhooks that wait for a retry. Refuses: `WebhookUrlInvalid`. Errors:
+    /// `Unknown`.
     pub(crate) async fn set_target(&self, target: &WebhookTarget) -> Result<(), Failure> {
         if target.url.is_empty() {
             let name = subscription_name(target.merchant);

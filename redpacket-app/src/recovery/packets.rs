@@ -4,8 +4,8 @@
 //!  pay its known claims from the escrow ─> drop the packet ─> give the rest back to the payer
 //! ```
 //!
-//! No money is issued for it. If the ledger has lost the payment, the payer has the money again, and
-//! the claims are not paid.
+//! No money is issued for it. If the ledger has lost the payment, the payer has the money again,
+//! and the claims are not paid.
 
 use redpacket_ledger::{
     AccountBody, AccountId, AccountKey, CreditShare, IdempotencyKey, LedgerView, Money,
@@ -105,8 +105,8 @@ struct Payout {
     unpaid_fen: i64,
 }
 
-/// Plans how to empty the escrow of a packet: first the unpaid claims of `view`, as far as the money
-/// lasts, and then the payer.
+/// Plans how to empty the escrow of a packet: first the unpaid claims of `view`, as far as the
+/// money lasts, and then the payer.
 async fn payout(
     shards: &SetShards,
     packet: PacketId,

@@ -1,9 +1,9 @@
-//! Finds the payments between a recovered set and another one that only the other one knows, and books
-//! them again; see [`Repair`]. The clearing accounts give their serial numbers, and the other
+//! Finds the payments between a recovered set and another one that only the other one knows, and
+//! books them again; see [`Repair`]. The clearing accounts give their serial numbers, and the other
 //! set's journal has their details.
 //!
-//! What the recovered set had sent is booked first. A transfer that it had received may be reversed,
-//! and that reversal needs a serial number that the other set has not seen.
+//! What the recovered set had sent is booked first. A transfer that it had received may be
+//! reversed, and that reversal needs a serial number that the other set has not seen.
 
 use std::ops::RangeInclusive;
 
@@ -21,7 +21,8 @@ use crate::failure::{Failure, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
 use crate::sets::{SetCall, SetShards, Sets};
 
-/// Describes each payment with `peer` that `set` has lost, and books it if `books_differences` is set.
+/// Describes each payment with `peer` that `set` has lost, and books it if `books_differences` is
+/// set.
 pub(super) async fn reconcile(
     sets: &Sets,
     set: SetId,
@@ -200,7 +201,8 @@ impl SetCall for ListPayments {
         let (first, mut repairs) = read.await?;
 
         shards.packets.catch_up().await?;
-        // The journal has no payee for a share that went to another set, but the claim names its user.
+        // The journal has no payee for a share that went to another set, but the claim names its
+        // user.
         for repair in &mut repairs {
             if let Repair::Received(LostPayment { id: PaymentId::Share(id), payee, .. }) = repair
                 && let Ok(share) = u16::try_from(id.share)
@@ -218,7 +220,8 @@ const fn customer(account: AccountKey) -> AccountId {
     if let AccountKey::Customer(id) = account { id } else { UNKNOWN_ACCOUNT }
 }
 
-/// What `peer` must book if it has lost its side of `entry`, as far as the ledger of `own` knows it.
+/// What `peer` must book if it has lost its side of `entry`, as far as the ledger of `own` knows
+/// it.
 fn repair_for(
     ledger: &LedgerView<'_>,
     own: SetId,
@@ -255,8 +258,8 @@ fn repair_for(
     Ok(Some(Repair::Received(payment)))
 }
 
-/// Completes repairs with what the recovered set knows, and books them if `books_differences` is set.
-/// Replies with their descriptions.
+/// Completes repairs with what the recovered set knows, and books them if `books_differences` is
+/// set. Replies with their descriptions.
 #[derive(bilrost::Message)]
 pub(crate) struct RepairPayments {
     #[bilrost(1)]

@@ -128,8 +128,8 @@ impl CallResult {
 }
 
 impl Sets {
-    /// Runs a call in a set. Refuses: as the call, and [`SetCall::UNKNOWN_SET`]. Errors: `Unknown` if
-    /// the call may have run on another node, and its reply was lost.
+    /// Runs a call in a set. Refuses: as the call, and [`SetCall::UNKNOWN_SET`]. Errors: `Unknown`
+    /// if the call may have run on another node, and its reply was lost.
     pub(crate) async fn call<C: SetCall>(&self, set: SetId, call: C) -> Result<C::Reply, Failure> {
         if let Some(local) = self.local::<C::Service>(set) {
             let _waiting = self.permit_to_wait(set)?;
@@ -153,7 +153,8 @@ impl Sets {
         if forwarded.is_repeat { result.map_err(after_commit) } else { result }
     }
 
-    /// Answers the body of a [`PeerCall::Set`]. The reply is empty if this node does not lead the set.
+    /// Answers the body of a [`PeerCall::Set`]. The reply is empty if this node does not lead the
+    /// set.
     pub(crate) async fn answer(&self, body: Bytes, table: CallTable) -> Bytes {
         let result = match decode_exactly(body) {
             Ok(CallEnvelope { set, number, body, traceparent }) => {

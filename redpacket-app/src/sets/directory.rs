@@ -28,8 +28,9 @@ impl Sets {
         }
     }
 
-    /// Assigns a free username to a new user, whose home is a set that is up and, if possible, writable;
-    /// see [`order_for_new_user`]. Returns the owner of the username, who may be another user.
+    /// Assigns a free username to a new user, whose home is a set that is up and, if possible,
+    /// writable; see [`order_for_new_user`]. Returns the owner of the username, who may be another
+    /// user.
     pub(crate) async fn claim_username(&self, username: &str) -> Result<UserId, Failure> {
         if let Some(owner) = self.find_username(username).await? {
             return Ok(owner);
@@ -74,9 +75,9 @@ impl Sets {
 
 /// Orders sets, each with its number of usernames, by how well they suit a new user.
 ///
-/// While they are equally large, the emptiest comes first. Otherwise `turn`, from 0 to the number of
-/// sets, selects the first one, and the emptiest has two turns. So a new set catches up without getting
-/// all new users, who are the most active ones.
+/// While they are equally large, the emptiest comes first. Otherwise `turn`, from 0 to the number
+/// of sets, selects the first one, and the emptiest has two turns. So a new set catches up without
+/// getting all new users, who are the most active ones.
 fn order_for_new_user(mut sets: Vec<(u64, SetId)>, turn: usize) -> Vec<(u64, SetId)> {
     sets.sort_unstable();
 

@@ -5,8 +5,9 @@
 //!  phone ─> any node ──request──> a node of the user's home ──set call──> a node of the packet's set
 //! ```
 //!
-//! A node serves the sets in whose shards it votes. For any other set it turns to the leader of that
-//! set's packet shard: it forwards a whole request (see `api::forwarding`), or makes a [`SetCall`].
+//! A node serves the sets in whose shards it votes. For any other set it turns to the leader of
+//! that set's packet shard: it forwards a whole request (see `api::forwarding`), or makes a
+//! [`SetCall`].
 
 mod call;
 mod directory;
@@ -46,13 +47,13 @@ pub(crate) struct Sets {
     directory: Arc<Shard<DirectoryMachine>>,
     /// The sets that this node serves.
     local: RwLock<BTreeMap<SetId, Services>>,
-    /// Permits of the requests that wait for a set without a leader. There are only a few, so that such
-    /// a set cannot use up the node's capacity.
+    /// Permits of the requests that wait for a set without a leader. There are only a few, so that
+    /// such a set cannot use up the node's capacity.
     waiting: Arc<Semaphore>,
 }
 
-/// The services that a set runs on this node, by type. So a system finds its own part of another set,
-/// and this module need not know the systems above it.
+/// The services that a set runs on this node, by type. So a system finds its own part of another
+/// set, and this module need not know the systems above it.
 #[derive(Default)]
 pub(crate) struct Services(Extensions);
 
@@ -69,8 +70,8 @@ impl Services {
     }
 }
 
-/// This node serves a set until this is dropped. The services refer to [`Sets`], so they would otherwise
-/// never be freed.
+/// This node serves a set until this is dropped. The services refer to [`Sets`], so they would
+/// otherwise never be freed.
 pub(crate) struct Served<'a> {
     sets: &'a Sets,
     set: SetId,
@@ -160,14 +161,15 @@ impl Sets {
         statuses.iter().all(|status| status.leader.is_some() && !status.health.lacks_entries)
     }
 
-    /// Whether this node accepts a message that another node has sent to the leader of a set. A former
-    /// leader refuses it, because the sender would otherwise never look for the new one.
+    /// Whether this node accepts a message that another node has sent to the leader of a set. A
+    /// former leader refuses it, because the sender would otherwise never look for the new one.
     pub(crate) fn is_led_here(&self, set: SetId) -> bool {
         self.local::<SetShards>(set).is_some_and(|shards| !shards.packets.raft.is_led_elsewhere())
     }
 
-    /// A service of the set that serves a request. Call this before the request changes anything. Refuses:
-    /// `SetUnknown`. Errors: `Elsewhere`, after which the request starts anew on another node.
+    /// A service of the set that serves a request. Call this before the request changes anything.
+    /// Refuses: `SetUnknown`. Errors: `Elsewhere`, after which the request starts anew on another
+    /// node.
     pub(crate) async fn home<S: Send + Sync + 'static>(
         &self,
         set: SetId,
@@ -179,8 +181,8 @@ impl Sets {
         }
     }
 
-    /// The permit that a request needs to wait for a set, or `None` if the set may have a leader. Errors:
-    /// `NotApplied` if too many requests wait.
+    /// The permit that a request needs to wait for a set, or `None` if the set may have a leader.
+    /// Errors: `NotApplied` if too many requests wait.
     pub(crate) fn permit_to_wait(
         &self,
         set: SetId,

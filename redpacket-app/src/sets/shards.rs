@@ -22,7 +22,8 @@ pub(crate) struct SetShards {
     pub(crate) ledger: Arc<LedgerShard>,
     pub(crate) packets: Arc<PacketShard>,
     pub(crate) sets: Arc<Sets>,
-    /// Becomes true when this node stops serving the set because of damage. A repaired set gets new services.
+    /// Becomes true when this node stops serving the set because of damage. A repaired set gets new
+    /// services.
     pub(crate) is_given_up: watch::Sender<bool>,
 }
 

@@ -54,7 +54,8 @@ const fn is_new_business(operation: &Operation) -> bool {
 pub(crate) enum Booking {
     /// It is in the user's account.
     Settled,
-    /// The user's account could not take it, so it went to the suspense account. It may have left that since.
+    /// The user's account could not take it, so it went to the suspense account. It may have left
+    /// that since.
     Suspended,
     /// It is for another set, and was in the outbox after the log entry at `index`.
     Sent { index: u64 },
@@ -135,8 +136,8 @@ impl LedgerWriter {
         self.shards.ledger.wait_delivered(index, target, max_wait).await
     }
 
-    /// Waits up to `max_wait` until a share for a user of this set is booked. Returns `Waiting` after
-    /// that time, and if the shard cannot be read.
+    /// Waits up to `max_wait` until a share for a user of this set is booked. Returns `Waiting`
+    /// after that time, and if the shard cannot be read.
     pub(crate) async fn wait_for_arrival(
         &self,
         packet: PacketId,
@@ -190,8 +191,9 @@ impl LedgerWriter {
         if effect == expected { Ok(()) } else { Err(unexpected(&effect)) }
     }
 
-    /// Executes operations. Refuses: as [`BatchItem::check_sizes`]. Errors: `Unknown` if they may have
-    /// been executed; otherwise `NotApplied`, also for new business while disks are nearly full.
+    /// Executes operations. Refuses: as [`BatchItem::check_sizes`]. Errors: `Unknown` if they may
+    /// have been executed; otherwise `NotApplied`, also for new business while disks are nearly
+    /// full.
     pub(crate) async fn execute_batch(
         &self,
         items: Vec<BatchItem>,

@@ -6,8 +6,8 @@ use crate::failure::Failure;
 use crate::limits::COMMAND_TIMEOUT;
 use crate::tenpay::ledger_writer::LedgerWriter;
 
-/// Submits an attempt to the ledger, which accepts it or counts it as wrong. Refuses: as the ledger's
-/// `CheckPassword`. Errors: `Busy`, `NotApplied`.
+/// Submits an attempt to the ledger, which accepts it or counts it as wrong. Refuses: as the
+/// ledger's `CheckPassword`. Errors: `Busy`, `NotApplied`.
 pub(crate) async fn submit_attempt(
     ledger_writer: &LedgerWriter,
     attempt: PasswordAttempt,

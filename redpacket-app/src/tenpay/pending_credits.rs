@@ -1,12 +1,12 @@
 //! A *pending credit* is a share that a user has opened and that is not booked into the wallet yet.
 //! The ledger keeps an index of them for each account. Their sum is shown with the balance. If the
 //! balance is too low for a payment, the payer's pending credits are booked first. So a user can
-//! spend a share at once, even while its credit waits in the queue. In a peak nothing is indexed, and a
-//! share can be spent only when it has arrived.
+//! spend a share at once, even while its credit waits in the queue. In a peak nothing is indexed,
+//! and a share can be spent only when it has arrived.
 //!
-//! The index contains no money: each credit is paid once, from the packet's escrow. The index may also
-//! be wrong: after a recovery from the loss of a majority of nodes, it can name a claim that no
-//! longer exists. So the packet's set books a credit from its *claim*, the record of the open.
+//! The index contains no money: each credit is paid once, from the packet's escrow. The index may
+//! also be wrong: after a recovery from the loss of a majority of nodes, it can name a claim that
+//! no longer exists. So the packet's set books a credit from its *claim*, the record of the open.
 
 use std::sync::Arc;
 
@@ -214,8 +214,8 @@ impl PendingCredits {
         self.ledger_writer.execute_batch(vec![BatchItem::single(operation)], COMMAND_TIMEOUT).await
     }
 
-    /// Books a pending credit, and returns the fen that have arrived. One without a claim is removed
-    /// from the index.
+    /// Books a pending credit, and returns the fen that have arrived. One without a claim is
+    /// removed from the index.
     async fn book(&self, key: PendingCreditKey, money: Money) -> i64 {
         let PendingCreditKey { share, account, .. } = key;
         let packet = share.packet;

@@ -52,8 +52,8 @@ impl CreditStatus {
     }
 }
 
-/// Repeats `check` whenever the shard has applied an entry, until it returns a value. Returns `None`
-/// if the deadline passes first.
+/// Repeats `check` whenever the shard has applied an entry, until it returns a value. Returns
+/// `None` if the deadline passes first.
 pub(crate) async fn wait_for_settlement<T>(
     shard: &LedgerShard,
     deadline: Instant,

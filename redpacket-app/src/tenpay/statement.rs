@@ -92,7 +92,8 @@ pub(crate) async fn subjects_of(
     Ok(subjects)
 }
 
-/// Asks the other sets for the orders that `lines` mention. Returns the replies that arrive in time.
+/// Asks the other sets for the orders that `lines` mention. Returns the replies that arrive in
+/// time.
 async fn subjects_in_other_sets(
     shards: &SetShards,
     lines: &[StatementLine],
@@ -109,8 +110,8 @@ async fn subjects_in_other_sets(
     join_all(calls).await.into_iter().filter_map(|reply| reply.ok()?.ok())
 }
 
-/// The order that a line may be about. A reversal keeps the memo of its transfer, which is an order id only
-/// if that was a payment.
+/// The order that a line may be about. A reversal keeps the memo of its transfer, which is an order
+/// id only if that was a payment.
 fn order_of(line: &StatementLine) -> Option<OrderId> {
     let may_have_order = matches!(line.kind, EntryKind::Payment | EntryKind::Reversal);
     if may_have_order && line.entry.memo != 0 { Some(OrderId(line.entry.memo)) } else { None }
@@ -172,8 +173,8 @@ pub(crate) fn subject_of(shards: &SetShards, line: &StatementLine) -> Result<Lin
     })
 }
 
-/// The key of a line's entry. For money that has waited in the suspense account, it is that of the entry
-/// that put it there, whose number is the memo.
+/// The key of a line's entry. For money that has waited in the suspense account, it is that of the
+/// entry that put it there, whose number is the memo.
 fn original_key(shards: &SetShards, line: &StatementLine) -> Result<IdempotencyKey, Failure> {
     let entry = &line.entry;
     let (AccountKey::Suspense(_), IdempotencyKey::Client(_), Ok(number)) =

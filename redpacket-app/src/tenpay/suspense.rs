@@ -1,13 +1,13 @@
-//! Retries the credits that a full wallet has refused. Their money waits in the *suspense account* of
-//! the wallet's set, whichever set it came from.
+//! Retries the credits that a full wallet has refused. Their money waits in the *suspense account*
+//! of the wallet's set, whichever set it came from.
 //!
 //! ```text
 //!  suspense item ──sweep──> one message in "credits" ──worker── room in the wallet ──> book, ack
 //!                                      ^─────── backoff ───────┴─ still full
 //! ```
 //!
-//! The item is the durable record, and the message only triggers its booking. Each message has a unique
-//! key, so the sweep can send it again and again, and a purge loses nothing.
+//! The item is the durable record, and the message only triggers its booking. Each message has a
+//! unique key, so the sweep can send it again and again, and a purge loses nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -63,8 +63,8 @@ impl SuspendedCredits {
         self.undeliverable.load(Ordering::Relaxed)
     }
 
-    /// Books an item, unless it is gone or has to wait for an operator. Errors: `NotApplied` while the
-    /// wallet has no room.
+    /// Books an item, unless it is gone or has to wait for an operator. Errors: `NotApplied` while
+    /// the wallet has no room.
     pub(super) async fn retry(&self, number: JournalNumber) -> Result<(), Failure> {
         let read = self.shard.read_linearizable(|state| read_item(state.rows, number));
         match self.shard.unless_stalled(read).await? {

@@ -16,8 +16,8 @@ use crate::node::{Node, start};
 /// A client behind the proxy at 127.0.0.1.
 const CLIENT: &str = "203.0.113.7";
 
-/// Waits until the log has a line for each `[caller, operation, subject, outcome]` from `address`. The details
-/// stand for a subject of `*`.
+/// Waits until the log has a line for each `[caller, operation, subject, outcome]` from `address`.
+/// The details stand for a subject of `*`.
 fn assert_logged(node: &Node, log: &NamedTempFile, address: &str, expected: &[[&str; 4]]) {
     for expected in expected {
         node.wait_until(&format!("the log has {expected:?}"), || {

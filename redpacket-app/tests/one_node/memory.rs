@@ -82,8 +82,8 @@ async fn waiting_calls_of_a_user_count_towards_the_share_of_that_user_alone() {
     renewal.abort();
 }
 
-/// Sends a top-up of 60 kB for user 1, and reads no response. Unlike a send, it is not shed on a busy
-/// machine.
+/// Sends a top-up of 60 kB for user 1, and reads no response. Unlike a send, it is not shed on a
+/// busy machine.
 fn begin_large_top_up(node: &Node, token: &str, id: u128) -> TcpStream {
     let body = json!({ "user": hex_id(1), "id": hex_id(id), "amount_fen": 1 });
     let body = format!("{body}{}", " ".repeat(60_000));

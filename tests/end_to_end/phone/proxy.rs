@@ -1,4 +1,5 @@
-//! A proxy that records the calls of a phone, and tells its first send, grab and open to come back later.
+//! A proxy that records the calls of a phone, and tells its first send, grab and open to come back
+//! later.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -52,7 +53,8 @@ impl RecordingProxy {
         self.record.lock().clear();
     }
 
-    /// The calls since the beginning, sorted and without polls. Panics if one was repeated too soon.
+    /// The calls since the beginning, sorted and without polls. Panics if one was repeated too
+    /// soon.
     pub(super) fn requests(&self) -> Vec<String> {
         let mut record = self.record.lock().clone();
         record.sort();

@@ -1,4 +1,5 @@
-//! Other people's workers and SDKs with the settings of our guides. The programs are in `tests/applications`.
+//! Other people's workers and SDKs with the settings of our guides. The programs are in
+//! `tests/applications`.
 
 use std::path::Path;
 use std::process::Command;

@@ -297,7 +297,8 @@ async fn check_corruption_is_detected(target: &Path, name: &str) {
     assert!(!up.status.success() && text.contains("damaged"), "{text}");
 }
 
-/// The drill: a cluster backs itself up to a bucket, loses all its disks under load, and a new one serves.
+/// The drill: a cluster backs itself up to a bucket, loses all its disks under load, and a new one
+/// serves.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_serves_from_the_bucket_after_all_disks_are_lost() {
     const TARGET: &str = "s3://backups/drill";

@@ -1,8 +1,8 @@
-//! Each call gets its costliest valid input, on a queue and a topic that are as costly as they can be.
-//! Its work is bounded.
+//! Each call gets its costliest valid input, on a queue and a topic that are as costly as they can
+//! be. Its work is bounded.
 //!
-//! Work is the processor time of the node, compared with that of the largest send in the same run. The
-//! threads for filters are counted apart, because their time is shared out between teams.
+//! Work is the processor time of the node, compared with that of the largest send in the same run.
+//! The threads for filters are counted apart, because their time is shared out between teams.
 
 use std::collections::BTreeMap;
 use std::fs;

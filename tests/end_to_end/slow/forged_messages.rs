@@ -19,7 +19,8 @@ use tercet_wait::Wait;
 use crate::fixtures::{id, in_set, phone_client, register};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// A credit whose message is gone is sent again after this delay, and any other after ten times as long.
+/// A credit whose message is gone is sent again after this delay, and any other after ten times as
+/// long.
 const RESEND_AFTER: Duration = Duration::from_secs(4);
 const SENDER: u128 = 1;
 const OWNER: u128 = in_set(1, 2);

@@ -1,5 +1,5 @@
-//! Runs the guides of `docs/operate` on hosts with a real systemd: once in their order, with each client that the
-//! documents name, and once among accidents.
+//! Runs the guides of `docs/operate` on hosts with a real systemd: once in their order, with each
+//! client that the documents name, and once among accidents.
 
 use std::process::Command;
 

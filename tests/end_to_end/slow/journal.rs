@@ -91,8 +91,8 @@ async fn drain(client: &Client) -> BTreeMap<u64, Posting> {
     }
 }
 
-/// Runs `redpacket-app audit` and `redpacket-app account` through one app node, on the account that `posting`
-/// credited.
+/// Runs `redpacket-app audit` and `redpacket-app account` through one app node, on the account that
+/// `posting` credited.
 fn check_account_commands(cluster: &LocalCluster, posting: &Posting) {
     let file = cluster.cluster_file();
     let address = file["app"][1]["grpc"].as_str().expect("address");

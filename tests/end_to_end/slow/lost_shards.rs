@@ -114,7 +114,8 @@ async fn the_last_of_three_nodes_serves_alone_grows_again_and_rejects_the_lost_o
     assert_eq!(drain(&cluster.client().await, "kept").await, MESSAGES);
 }
 
-/// Six nodes, on which two shards have no node in common. Returns a queue of each, and the nodes of the first.
+/// Six nodes, on which two shards have no node in common. Returns a queue of each, and the nodes of
+/// the first.
 async fn start_six_nodes(cluster: &LocalCluster) -> ([String; 2], Vec<String>) {
     (0..3).for_each(|_| drop(cluster.run_ok(&["node", "add", "--standby"])));
     cluster.run_ok(&["shard", "move", "2", "--to", "4,5,6"]);

@@ -28,7 +28,8 @@ const PORT_FLAGS: [&str; 8] = [
 
 /// A running server that checks signatures.
 pub(super) struct ObjectStore {
-    /// A shell that kills the server when its standard input is closed, so also if the test is killed.
+    /// A shell that kills the server when its standard input is closed, so also if the test is
+    /// killed.
     watchdog: Child,
     endpoint: String,
     _folder: TempDir,

@@ -1,5 +1,5 @@
-//! OpenTofu with the unmodified AWS provider, against a node without any `--ignore`. Its files are in
-//! `tests/sqs/tofu`.
+//! OpenTofu with the unmodified AWS provider, against a node without any `--ignore`. Its files are
+//! in `tests/sqs/tofu`.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A set of the payment app loses its majority, and continues from a survivor that lacks payments to and
-//! from the other set. Amounts are in fen.
+//! A set of the payment app loses its majority, and continues from a survivor that lacks payments
+//! to and from the other set. Amounts are in fen.
 
 use std::time::Duration;
 

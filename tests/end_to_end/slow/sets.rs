@@ -457,7 +457,8 @@ impl Load {
     }
 }
 
-/// Signs up users until a new set takes one. A node passes over a set while it knows no leader of it.
+/// Signs up users until a new set takes one. A node passes over a set while it knows no leader of
+/// it.
 async fn sign_up_in_set(phone: &Phone, set: u128) -> Phone {
     let wait = Wait::up_to(TIMEOUT).every(RETRY_PAUSE);
     let mut number = 0;

@@ -1,5 +1,5 @@
-//! `tercet-bench soak`, `billion`, `backlog`, `bystander`, `overload` and `growth` in very short runs. They account for
-//! everything, and leave no process and no mount behind.
+//! `tercet-bench soak`, `billion`, `backlog`, `bystander`, `overload` and `growth` in very short
+//! runs. They account for everything, and leave no process and no mount behind.
 //!
 //! Goals about time are not asserted, because they depend on the machine.
 

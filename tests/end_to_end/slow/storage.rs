@@ -1,4 +1,5 @@
-//! What real nodes store and send: a published body once, damage never, and a backup through an outage.
+//! What real nodes store and send: a published body once, damage never, and a backup through an
+//! outage.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -266,7 +267,8 @@ async fn the_rust_client_moves_on_from_a_leader_that_finds_its_rows_damaged() {
     });
     cluster.wait_until_healthy();
 
-    // This flushes the deletions, so RocksDB may free the files that the last snapshot has links to.
+    // This flushes the deletions, so RocksDB may free the files that the last snapshot has links
+    // to.
     cluster.run_ok(&["backup", "create", temp_dir().path().to_str().expect("UTF-8")]);
     Wait::up_to(TIMEOUT)
         .every(POLL_INTERVAL)

@@ -76,7 +76,8 @@ pub(super) struct Outcome {
 pub(super) struct Replay<M> {
     store: MemoryStore,
     host: Host<M>,
-    /// The hashes of all rows and bodies, combined with XOR, so that an entry costs only its changes.
+    /// The hashes of all rows and bodies, combined with XOR, so that an entry costs only its
+    /// changes.
     state_hash: u32,
 }
 

@@ -1,5 +1,5 @@
-//! No short log reaches a limit such as that of 200,000 messages in flight. So the values of all limits,
-//! and of the other numeric constants of the state machines, are kept too.
+//! No short log reaches a limit such as that of 200,000 messages in flight. So the values of all
+//! limits, and of the other numeric constants of the state machines, are kept too.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,8 +1,8 @@
-//! The behaviour of the state machines is frozen for each feature level. `tests/data/level-N` has logs
-//! with the hash of the rows after each entry, and every build must reproduce them.
+//! The behaviour of the state machines is frozen for each feature level. `tests/data/level-N` has
+//! logs with the hash of the rows after each entry, and every build must reproduce them.
 //!
-//! If a test here fails, replicas of two releases would differ during an upgrade. ARCHITECTURE.md says
-//! how such a change is released.
+//! If a test here fails, replicas of two releases would differ during an upgrade. ARCHITECTURE.md
+//! says how such a change is released.
 
 mod kept_log;
 mod limits;
@@ -46,8 +46,8 @@ impl Coverage {
     }
 }
 
-/// Replays the logs of all levels. Each command must change a row in them, and so must the parts of commands
-/// that `add_parts` names.
+/// Replays the logs of all levels. Each command must change a row in them, and so must the parts of
+/// commands that `add_parts` names.
 fn check<M>(name: &str, add_parts: fn(&M::Command, &mut Coverage))
 where
     M: Machine<Command: NonEmptyOneof + Debug>,

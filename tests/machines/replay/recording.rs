@@ -1,6 +1,6 @@
 //! Makes the kept logs from recordings of a state machine's own tests. Those reach its limits and
-//! refusals, and its property tests add long random histories. Some logs are kept a second time with
-//! random disturbances.
+//! refusals, and its property tests add long random histories. Some logs are kept a second time
+//! with random disturbances.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

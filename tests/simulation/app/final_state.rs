@@ -1,6 +1,6 @@
 //! Reads the state at the end of a run of the app simulation: the journals and balances of each
-//! ledger shard, and the red packets. They are read from the disks of the leaders. `invariants` checks
-//! the result.
+//! ledger shard, and the red packets. They are read from the disks of the leaders. `invariants`
+//! checks the result.
 
 use std::collections::BTreeMap;
 
@@ -86,7 +86,8 @@ async fn has_messages(run: &Run) -> Result<bool, Status> {
 /// Fails while work is left: a hold, a record in an outbox, a message, a packet that can be opened,
 /// a credit or a refund.
 pub(crate) async fn check_idle(run: &Run) -> Result<(), String> {
-    // Work moves from the ledgers through the queues to the packets, so it cannot pass these checks.
+    // Work moves from the ledgers through the queues to the packets, so it cannot pass these
+    // checks.
     if has_outbox_records(run).await.unwrap_or(true) {
         return Err("an outbox has records".to_owned());
     }

@@ -1,5 +1,5 @@
-//! The programs that call the ledger: transfers, holds and linked transfers, within a set and between
-//! sets. Meanwhile random replicas are audited.
+//! The programs that call the ledger: transfers, holds and linked transfers, within a set and
+//! between sets. Meanwhile random replicas are audited.
 //!
 //! A hold reserves money, like a card authorization. It is later posted (booked) or voided, or it
 //! expires.
@@ -246,7 +246,8 @@ impl Payer {
         Payment { request: Request::Withdraw(request), key: key_of(account, id), posting }
     }
 
-    /// Places a hold. Then leaves it to expire, voids it, or returns the call that posts a part of it.
+    /// Places a hold. Then leaves it to expire, voids it, or returns the call that posts a part of
+    /// it.
     async fn hold(&self, set: SetId) -> Option<Payment> {
         let held = self.random_transfer(set, random_account(self.run.random_set()));
         let TransferRequest { id: hold, debit, amount_fen, .. } = held.request.clone();

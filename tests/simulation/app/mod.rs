@@ -6,9 +6,9 @@
 //! packet expires is refunded.
 //!
 //! Programs move money over gRPC (`ledger_workload`), and phones send and open packets over HTTP
-//! (`packet_workload`). After all faults are healed, the `invariants` compare the clients' `history`
-//! with the `final_state`. They recompute all sums from the journals. `notices` checks what each set
-//! has learnt from the others.
+//! (`packet_workload`). After all faults are healed, the `invariants` compare the clients'
+//! `history` with the `final_state`. They recompute all sums from the journals. `notices` checks
+//! what each set has learnt from the others.
 
 mod accounts;
 mod final_state;

@@ -76,7 +76,8 @@ impl Phones {
         Ok(Self { run: Rc::clone(run), client, sessions, invitation, sent: RefCell::default() })
     }
 
-    /// Opens the streams of the chat's owner, and of a user of the last set, who may leave the chat.
+    /// Opens the streams of the chat's owner, and of a user of the last set, who may leave the
+    /// chat.
     pub(crate) fn watch(&self) -> [Rc<Watcher>; 2] {
         let member = self.sessions.values().next_back().expect("there are users");
         [
@@ -207,8 +208,8 @@ impl Phones {
         }
     }
 
-    /// Lets users leave the chat, and mostly join it again. The invariants hold whatever the replies. A send
-    /// that is refused meanwhile is repeated afterwards, as a late copy would be.
+    /// Lets users leave the chat, and mostly join it again. The invariants hold whatever the
+    /// replies. A send that is refused meanwhile is repeated afterwards, as a late copy would be.
     async fn change_members(self: Rc<Self>) {
         while !self.run.is_healed() {
             let user = self.random_user();

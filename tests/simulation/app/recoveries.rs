@@ -1,7 +1,7 @@
-//! A set loses its majority while clients pay, and continues from survivors that are behind. The lost nodes
-//! return, and the operator books the differences. Acknowledged writes of that set may be gone, so the
-//! invariants are about the money: each payment between sets is in both journals, every escrow is paid
-//! out, and the operator was told of each fen that was issued for the repair.
+//! A set loses its majority while clients pay, and continues from survivors that are behind. The
+//! lost nodes return, and the operator books the differences. Acknowledged writes of that set may
+//! be gone, so the invariants are about the money: each payment between sets is in both journals,
+//! every escrow is paid out, and the operator was told of each fen that was issued for the repair.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -47,8 +47,8 @@ struct Disaster {
 }
 
 impl Disaster {
-    /// If the set `is_split`, its shards have different survivors, as in the middle of a move. So they
-    /// continue from different moments.
+    /// If the set `is_split`, its shards have different survivors, as in the middle of a move. So
+    /// they continue from different moments.
     async fn prepare(run: &Rc<Run>, is_split: bool) -> Result<Self, String> {
         let status = run.app.status().await;
         let (_, leader) = status.leader(SET.ledger_shard().0).ok_or("set-up: no leader")?;

@@ -1,4 +1,5 @@
-//! Runs of whole payment nodes with a chosen plan and chosen faults, which random seeds seldom reach.
+//! Runs of whole payment nodes with a chosen plan and chosen faults, which random seeds seldom
+//! reach.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use crate::harness::operator::change_members;
 use crate::harness::seeds::assert_holds;
 use crate::harness::server::node_id;
 
-/// A partition has just made the link between the followers unstable, when their leader's port is blocked.
+/// A partition has just made the link between the followers unstable, when their leader's port is
+/// blocked.
 #[test]
 fn a_leader_that_is_not_reached_is_replaced_right_after_another_fault() {
     let report = run_seed(6259);

@@ -1,5 +1,6 @@
-//! Moves a set to three other nodes with the steps of `redpacket-app set move`, and rests after each step,
-//! as if the command were interrupted. A phone writes to both shards of the set all the time.
+//! Moves a set to three other nodes with the steps of `redpacket-app set move`, and rests after
+//! each step, as if the command were interrupted. A phone writes to both shards of the set all the
+//! time.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,7 +33,8 @@ async fn placement(cluster: &Cluster) -> Placement {
     Placement::from_statuses(cluster.status().await.responding())
 }
 
-/// Plans anew before each step, as a repeated command does, and rests after it. Returns whether the move has ended.
+/// Plans anew before each step, as a repeated command does, and rests after it. Returns whether the
+/// move has ended.
 async fn move_set(cluster: &Cluster, reorder: Reordering, rest: Duration) -> bool {
     let old = placement(cluster).await.shards[&SET.ledger_shard().0].voters.clone();
     let names = cluster.plan.node_ids().map(|node| cluster.plan.server.name(node));
@@ -108,8 +110,8 @@ fn a_set_serves_wherever_its_move_is_interrupted() {
     assert!(report.violations.is_empty(), "{report}");
 }
 
-/// The planted bug: the whole ledger moves first. The last node with both shards does not hand over. When it dies,
-/// both shards have a majority, and still nobody serves the set.
+/// The planted bug: the whole ledger moves first. The last node with both shards does not hand
+/// over. When it dies, both shards have a majority, and still nobody serves the set.
 #[test]
 fn health_names_a_set_that_nobody_serves() {
     let report = run_on_six_nodes(async |cluster| {

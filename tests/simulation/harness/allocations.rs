@@ -1,4 +1,5 @@
-//! Counts the allocations of the nodes of a run. Those of its clients, and of other runs, do not count.
+//! Counts the allocations of the nodes of a run. Those of its clients, and of other runs, do not
+//! count.
 #![expect(unsafe_code, reason = "an allocator that counts is an unsafe trait")]
 
 use std::alloc::{GlobalAlloc, Layout, System};

@@ -1,4 +1,5 @@
-//! The loss of disks, and an operator who takes the steps of `tercet recover` or `tercet node replace`.
+//! The loss of disks, and an operator who takes the steps of `tercet recover` or
+//! `tercet node replace`.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

@@ -13,7 +13,8 @@ use super::seeds::assert_holds;
 use super::server::Server;
 use super::world::{Report, Summary, pause, run_world};
 
-/// Node 1 loses its majority before it has listed the first shards, and regains it in the same term.
+/// Node 1 loses its majority before it has listed the first shards, and regains it in the same
+/// term.
 fn cut_off_the_first_leader(seed: u64) -> Report {
     let plan = ClusterPlan::quiet(Server::Queue, 1, Duration::ZERO);
     run_world(seed, format!("{plan:?}"), async move |world| {

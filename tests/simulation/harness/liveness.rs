@@ -1,7 +1,7 @@
 //! Progress during a fault, as the liveness mode of TigerBeetle's simulator demands it.
 //!
-//! The faults are frozen, and the cluster gets [`RECOVERY_TIME`]. Then each *unit*, a shard of queues
-//! or a set of the app, is probed at each node directly, without retries:
+//! The faults are frozen, and the cluster gets [`RECOVERY_TIME`]. Then each *unit*, a shard of
+//! queues or a set of the app, is probed at each node directly, without retries:
 //!
 //! | label | demand |
 //! |---|---|
@@ -82,8 +82,8 @@ pub(crate) async fn check_progress(cluster: &Cluster, probe: &impl Probe) -> Pro
         (status, join_all(nodes.iter().map(|node| probe_node(cluster, probe, *node))).await)
     };
     let (mut before, mut results) = recover_and_probe().await;
-    // A payment is small. So the first large packet, with which that fault begins, may be a batch of
-    // the probes.
+    // A payment is small. So the first large packet, with which that fault begins, may be a batch
+    // of the probes.
     let has_failed = |result: &NodeResult| result.failures.values().any(|it| !it.is_empty());
     if cluster.plan.server == Server::App
         && faults.drop_large_packets()
@@ -149,7 +149,8 @@ fn check_honesty(cluster: &Cluster, result: &NodeResult, reasons: &[String]) {
         for shard in cluster.plan.shards_of(*unit) {
             subjects.extend([format!("shard {shard}:"), format!("shard {shard} (")]);
         }
-        // A shard that commits now and then has no problem of its own, and the cause is another node.
+        // A shard that commits now and then has no problem of its own, and the cause is another
+        // node.
         if cluster.faults().has_gray_failure() {
             subjects.push("node ".to_owned());
         }
@@ -185,8 +186,9 @@ fn check_node(cluster: &Cluster, connectivity: &Connectivity, result: &NodeResul
             Some(failure) if !is_chance && must_serve(cluster, connectivity, *node, *unit) => {
                 world.report(format!("stall: node {node} does not serve unit {unit}: {failure:?}"));
             }
-            // A node retries a receive for 10 s. It is probed only after a send has succeeded, so it fails
-            // only by chance, or if large packets reach the leader and its large replies are dropped.
+            // A node retries a receive for 10 s. It is probed only after a send has succeeded, so
+            // it fails only by chance, or if large packets reach the leader and its large replies
+            // are dropped.
             Some(Failure::TooSlow("ReceiveMessage")) if cluster.faults().drop_large_packets() => {}
             Some(Failure::TooSlow(call)) if !is_gray => {
                 world.report(format!("slow failure: {call} at node {node}, for unit {unit}"));

@@ -203,8 +203,8 @@ impl Faults {
 
     /// Whether nothing is wrong with the node, apart from its clock and its links.
     pub(crate) fn is_healthy(&self, node: u64) -> bool {
-        // With no other fault, a node passes the calls for a damaged replica on. But every call needs
-        // the node's own directory, so without that it must say that it is not ready.
+        // With no other fault, a node passes the calls for a damaged replica on. But every call
+        // needs the node's own directory, so without that it must say that it is not ready.
         let has_only_damage = matches!(
             self.0[..],
             [Fault::Disk { fault: DiskFault::DamagedRows(shard), .. }] if shard != ShardId::DIRECTORY

@@ -60,8 +60,8 @@ async fn change_shards(cluster: Rc<Cluster>) {
     }
 }
 
-/// Accepts the time whenever health asks for it, once the clocks are right again. Health must not ask
-/// unless a node has started with a wrong one.
+/// Accepts the time whenever health asks for it, once the clocks are right again. Health must not
+/// ask unless a node has started with a wrong one.
 async fn accept_time(cluster: Rc<Cluster>) {
     cluster.world.reach(Phase::Healed).await;
     while cluster.may_have_time_jumps() {
@@ -74,7 +74,8 @@ async fn accept_time(cluster: Rc<Cluster>) {
     }
 }
 
-/// Adds a node to the directory, as `tercet node add` does once the node tells its status, and waits until it is ready.
+/// Adds a node to the directory, as `tercet node add` does once the node tells its status, and
+/// waits until it is ready.
 pub(super) async fn add_node(cluster: Rc<Cluster>, node: u64) {
     let name = cluster.plan.server.name(node);
     pause(0..3_000).await;
@@ -112,7 +113,8 @@ async fn transfer_leader(cluster: &Cluster) -> Option<()> {
     Some(())
 }
 
-/// Drains node 2, or ends that. It is always the same node, because the command refuses to drain a majority.
+/// Drains node 2, or ends that. It is always the same node, because the command refuses to drain a
+/// majority.
 async fn drain(cluster: &Cluster) -> Option<()> {
     let drained = !cluster.call(2, &StatusRequest {}).await.ok()?.drained;
     let result = cluster.call(2, &DrainRequest { drained }).await;

@@ -45,7 +45,8 @@ fn env_number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}")))
 }
 
-/// Runs a scenario with the seeds from 1 to `count`, or only with `TERCET_FROM`. None may have a violation.
+/// Runs a scenario with the seeds from 1 to `count`, or only with `TERCET_FROM`. None may have a
+/// violation.
 pub(crate) fn assert_holds(count: u64, run: impl Fn(u64) -> Report) {
     let seeds = env_number("TERCET_FROM").map_or(1..=count, |seed| seed..=seed);
     for seed in seeds {
@@ -83,8 +84,8 @@ pub(crate) fn check_first_seeds(run: impl Fn(u64) -> Report) {
     }
 }
 
-/// Runs consecutive seeds, and panics if one fails. Without `TERCET_SEEDS` or `TERCET_SECS`, they begin with 1, so
-/// that a test run does not depend on luck. None then starts after `time_budget`.
+/// Runs consecutive seeds, and panics if one fails. Without `TERCET_SEEDS` or `TERCET_SECS`, they
+/// begin with 1, so that a test run does not depend on luck. None then starts after `time_budget`.
 /// `subject` is the flag of `tests/simulate`.
 pub(crate) fn check_seeds(
     subject: &str,

@@ -23,7 +23,8 @@ pub(crate) fn simulate<T: Send>(seed: u64, run: impl AsyncFnOnce() -> T + Send) 
         start_log();
     });
     let run_here = move || {
-        // Simulated time can wait. The real clusters of other tests cannot, so they get the processors first.
+        // Simulated time can wait. The real clusters of other tests cannot, so they get the
+        // processors first.
         let _ = rustix::process::nice(10);
         simulate_thread(seed);
         PANICS.set(Some(Vec::new()));

@@ -1,5 +1,5 @@
-//! A rolling upgrade that is under way while the faults happen. Most nodes have the new release from
-//! the beginning, and each other one gets it with its next start.
+//! A rolling upgrade that is under way while the faults happen. Most nodes have the new release
+//! from the beginning, and each other one gets it with its next start.
 //!
 //! No shard may use the new feature level while any node has the old release ("early upgrade"), and
 //! afterwards all must ("progress"). Then no node with the old release may join ("outdated node").
@@ -30,7 +30,8 @@ pub(super) fn next_release(plan: &ClusterPlan, node: &Node) -> FeatureLevel {
     if !plan.has(Change::Upgrade) {
         return OLD;
     }
-    // Node 1 is in the directory from the beginning, so the level does not rise before all have joined.
+    // Node 1 is in the directory from the beginning, so the level does not rise before all have
+    // joined.
     let begins_old = node.id == 1 || (node.id <= plan.replicas && rand::random_bool(0.3));
     if begins_old && node.release.get().is_none() { OLD } else { NEW }
 }
@@ -54,7 +55,8 @@ pub(super) async fn run(cluster: Rc<Cluster>) {
     }
 }
 
-/// Tries to add a node with the old release to an upgraded cluster, while it is down and while it runs.
+/// Tries to add a node with the old release to an upgraded cluster, while it is down and while it
+/// runs.
 fn add_outdated_node(seed: u64) -> Report {
     const NODE: u64 = 4;
     let changes = vec![Change::NodeAddition, Change::OutdatedNode];

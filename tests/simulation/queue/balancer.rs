@@ -1,5 +1,5 @@
-//! A load balancer that behaves as the HAProxy of `docs/operate/load-balancer.md` does. It is harsher in one point: it also
-//! cuts off the calls of a node that is stopping.
+//! A load balancer that behaves as the HAProxy of `docs/operate/load-balancer.md` does. It is
+//! harsher in one point: it also cuts off the calls of a node that is stopping.
 
 use std::cell::Cell;
 use std::time::Duration;

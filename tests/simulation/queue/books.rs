@@ -1,5 +1,5 @@
-//! The books of each queue and subscription balance after the faults. A backlog whose retention ends during them
-//! becomes dead letters, each message once.
+//! The books of each queue and subscription balance after the faults. A backlog whose retention
+//! ends during them becomes dead letters, each message once.
 
 use std::time::Duration;
 

@@ -1,9 +1,10 @@
-//! The bystander: a team, and a tenant in the busy queues of another team, that must not notice what
-//! the others do.
+//! The bystander: a team, and a tenant in the busy queues of another team, that must not notice
+//! what the others do.
 //!
-//! Before the first fault, *hogs* join the usual workload. Meanwhile each call of the bystander must
-//! succeed ("bystander's call"), and its delays, visibility timeouts and schedules may be at most
-//! [`MAX_LATENESS`] late ("bystander's timer"). The limits must be shrunken for the hogs to reach them.
+//! Before the first fault, *hogs* join the usual workload. Meanwhile each call of the bystander
+//! must succeed ("bystander's call"), and its delays, visibility timeouts and schedules may be at
+//! most [`MAX_LATENESS`] late ("bystander's timer"). The limits must be shrunken for the hogs to
+//! reach them.
 
 use std::time::Duration;
 

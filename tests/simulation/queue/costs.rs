@@ -1,7 +1,8 @@
 //! Counts the work of three nodes for a call of SQS, so that no change loses speed unnoticed.
 //!
-//! The calls go to all nodes in turn, so two of three are forwarded. Many run at once, are batched and share log
-//! entries, as on a busy server. The counts include the simulated sockets, but not the content of the simulated files.
+//! The calls go to all nodes in turn, so two of three are forwarded. Many run at once, are batched
+//! and share log entries, as on a busy server. The counts include the simulated sockets, but not
+//! the content of the simulated files.
 //!
 //! If a change lowers a count, lower its bound. A failure prints the counts.
 
@@ -40,7 +41,8 @@ struct Cost {
 struct Bounds {
     action: &'static str,
     allocations: u64,
-    /// How many bytes are allocated for each byte of the body. A copy into a reused buffer does not count.
+    /// How many bytes are allocated for each byte of the body. A copy into a reused buffer does not
+    /// count.
     copies: u64,
     tasks_per_100: u64,
 }

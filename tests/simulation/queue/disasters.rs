@@ -1,9 +1,11 @@
 //! Two voters of a shard are lost while the third is behind. The other shards serve meanwhile, the
 //! shard is recovered, and the lost nodes return with their old data.
 //!
-//! Only what was acknowledged while the survivor was cut off may be lost, and only in a recovered shard.
+//! Only what was acknowledged while the survivor was cut off may be lost, and only in a recovered
+//! shard.
 //!
-//! In a second scenario one node loses its disk, and is replaced on the same host. That must lose nothing.
+//! In a second scenario one node loses its disk, and is replaced on the same host. That must lose
+//! nothing.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,5 @@
-//! Encryption at rest: no disk may have a body in clear, and no rotation of a key may cost a message.
+//! Encryption at rest: no disk may have a body in clear, and no rotation of a key may cost a
+//! message.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -38,8 +39,8 @@ pub(crate) async fn add_cluster_key(run: &Run) -> Result<(), String> {
     run.cluster.wait_until_healthy().await
 }
 
-/// Rotates the data key again and again. After the first success the old cluster key is thrown away, also
-/// for the nodes that have missed it.
+/// Rotates the data key again and again. After the first success the old cluster key is thrown
+/// away, also for the nodes that have missed it.
 pub(crate) async fn keep_rotating(run: Rc<Run>) {
     while run.world.phase() < Phase::Healed {
         pause(500..6_000).await;

@@ -85,8 +85,8 @@ impl Delivery {
         })
     }
 
-    /// When it was certainly deleted. A delete after the visibility timeout may succeed and do nothing,
-    /// as at AWS.
+    /// When it was certainly deleted. A delete after the visibility timeout may succeed and do
+    /// nothing, as at AWS.
     pub(crate) fn deleted_by(&self, time_tolerance: Duration) -> Option<Duration> {
         let ended = self.delete.filter(|call| call.outcome == Outcome::Applied)?.ended;
         (ended + time_tolerance < self.visible_from()).then_some(ended)
@@ -108,7 +108,7 @@ pub(crate) struct History {
     pub(crate) flow_pauses: Vec<std::ops::Range<Duration>>,
     /// How far the time of a shard may be from the true time.
     pub(crate) time_tolerance: Duration,
-    /// A node has started while most clocks were wrong. Nothing may be lost, but timeouts, delays and
-    /// deduplication windows may have ended early.
+    /// A node has started while most clocks were wrong. Nothing may be lost, but timeouts, delays
+    /// and deduplication windows may have ended early.
     pub(crate) may_have_time_jumps: bool,
 }

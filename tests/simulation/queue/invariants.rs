@@ -60,7 +60,8 @@ fn has_substitute(history: &History, sent: &Sent) -> bool {
         let is_of_other = |it: &&Delivery| it.queue == other.queue && it.number == other.number;
         let deliveries = history.deliveries.iter().filter(is_of_other);
         deliveries.clone().filter(|it| it.deleted_from().is_some()).any(|finished| {
-            // A jump of the time may have let a retry store a second copy, which takes the key anew.
+            // A jump of the time may have let a retry store a second copy, which takes the key
+            // anew.
             let mut of_copy = deliveries.clone().filter(|it| it.message_id == finished.message_id);
             match key.mode {
                 // Its run has begun after the work was asked for.

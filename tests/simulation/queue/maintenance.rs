@@ -1,5 +1,5 @@
-//! Where maintenance meets a fault: restarts, drains and transfers beside a node that lags, and a dead shard beside a
-//! healthy one.
+//! Where maintenance meets a fault: restarts, drains and transfers beside a node that lags, and a
+//! dead shard beside a healthy one.
 
 use std::time::Duration;
 
@@ -61,7 +61,8 @@ async fn voters(cluster: &Cluster, shard: u32) -> [u64; 3] {
     voters.try_into().expect("three voters")
 }
 
-/// Restarts a follower behind a link on which it needs long to catch up. Returns the leader, and that node.
+/// Restarts a follower behind a link on which it needs long to catch up. Returns the leader, and
+/// that node.
 async fn restart_far_behind(cluster: &Cluster) -> (u64, u64) {
     restart_after_sends(cluster, &[20_000; 100]).await
 }
@@ -199,7 +200,8 @@ fn a_new_shard_starts_although_its_first_leader_dies_in_its_election() {
     });
 }
 
-/// Stops two voters of shard 1, and leaves the other shards a majority. Returns the nodes that still run.
+/// Stops two voters of shard 1, and leaves the other shards a majority. Returns the nodes that
+/// still run.
 async fn kill_first_shard(cluster: &Cluster) -> Vec<u64> {
     create("healthy").await;
     let of_other = voters(cluster, 2).await;

@@ -7,9 +7,9 @@
 //!  history ─> invariants
 //! ```
 //!
-//! A seed chooses a `plan`, and determines the whole `run`. `planted_bugs` shows that each invariant
-//! can fail. Before the faults, a `bystander` checks that nobody waits for the others. `costs` counts
-//! the work for a message.
+//! A seed chooses a `plan`, and determines the whole `run`. `planted_bugs` shows that each
+//! invariant can fail. Before the faults, a `bystander` checks that nobody waits for the others.
+//! `costs` counts the work for a message.
 
 mod balancer;
 mod books;

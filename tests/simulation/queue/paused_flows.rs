@@ -1,5 +1,5 @@
-//! The key pair of a team is revoked, and its flows are paused for longer than a topic keeps messages. Nothing
-//! moves meanwhile, and nothing is lost.
+//! The key pair of a team is revoked, and its flows are paused for longer than a topic keeps
+//! messages. Nothing moves meanwhile, and nothing is lost.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,7 +22,8 @@ const TOPIC: &str = "news";
 const RETENTION_S: u32 = 60;
 const REDRIVEN: u64 = 12;
 const PROPAGATION_TIME: Duration = Duration::from_secs(2);
-/// Just before a multiple of the retention, so that a copy that is only renewed when it is due would expire.
+/// Just before a multiple of the retention, so that a copy that is only renewed when it is due
+/// would expire.
 const PAUSE: Duration = Duration::from_secs(2 * RETENTION_S as u64 - 4);
 
 struct Scenario {

@@ -1,6 +1,6 @@
 //! The list of problems while leaders fail, and while a shard has no majority. A queue with a slow
-//! consumer is never said to have none ("false alarm"), and a queue without one stays listed by every
-//! node ("lost alarm").
+//! consumer is never said to have none ("false alarm"), and a queue without one stays listed by
+//! every node ("lost alarm").
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -50,8 +50,8 @@ impl Scenario {
         self.call(AckRequest { queue: SERVED.into(), receipts, ..Default::default() }).await;
     }
 
-    /// Consumes, and checks the list of each node that answers. The nodes in `witnesses` have watched
-    /// the abandoned queue for long enough.
+    /// Consumes, and checks the list of each node that answers. The nodes in `witnesses` have
+    /// watched the abandoned queue for long enough.
     async fn watch(&mut self, duration: Duration, witnesses: &[u64]) {
         let end = Instant::now() + duration;
         while Instant::now() < end {

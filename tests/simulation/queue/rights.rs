@@ -1,4 +1,5 @@
-//! A subscription that is paused whenever its creator loses the permission to send to its queue, and then resumed.
+//! A subscription that is paused whenever its creator loses the permission to send to its queue,
+//! and then resumed.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -53,8 +54,8 @@ async fn resume(run: &Run) -> Call {
     call_any_node(run, &request).await
 }
 
-/// Takes the permission away and gives it back. After a fault, an earlier resumption may be applied late, so only
-/// the pauses before the first fault are recorded.
+/// Takes the permission away and gives it back. After a fault, an earlier resumption may be applied
+/// late, so only the pauses before the first fault are recorded.
 pub(crate) async fn keep_revoking(run: Rc<Run>) {
     let mut is_certain = true;
     while run.world.phase() < Phase::Healed {

@@ -170,7 +170,8 @@ fn two_nodes_that_start_with_different_times_both_serve() {
             cluster.heal_all();
             cluster.inject(Fault::Down { nodes: vec![3], stop: Stop::Kill });
             cluster.inject(Fault::Clocks { nodes: vec![1], offset_ms });
-            // Without a majority of right clocks, the time lags by the restart; see docs/concepts/guarantees.md.
+            // Without a majority of right clocks, the time lags by the restart; see
+            // docs/concepts/guarantees.md.
             cluster.possible_time_lag.set(Duration::from_secs(1));
         };
         let report = run_plan(Plan::quiet(1, Feature::Fifo), || (), start_two);

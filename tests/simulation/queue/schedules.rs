@@ -60,8 +60,9 @@ pub(crate) async fn keep_running(run: Rc<Run>) {
     finish(&run, Queue::Scheduled, 0, outcome_at).await;
 }
 
-/// No due time of [`Queue::Paced`] may send during a pause, even if a deployment declares the schedule
-/// then. A resume with an unknown outcome may be applied much later, so no later pause is certain.
+/// No due time of [`Queue::Paced`] may send during a pause, even if a deployment declares the
+/// schedule then. A resume with an unknown outcome may be applied much later, so no later pause is
+/// certain.
 pub(crate) async fn keep_pausing(run: Rc<Run>) {
     let mut pauses: Vec<Range<Duration>> = Vec::new();
     let mut is_certain = true;

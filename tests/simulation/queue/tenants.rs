@@ -1,6 +1,7 @@
 //! An operator moves the messages of one tenant to another shard and deletes those of a second one,
-//! while the nodes lose their power in turn. No message of another tenant is touched ("wrong tenant"),
-//! each message is found by its id where it is ("not found"), and a tail names each gap ("silent gap").
+//! while the nodes lose their power in turn. No message of another tenant is touched ("wrong
+//! tenant"), each message is found by its id where it is ("not found"), and a tail names each gap
+//! ("silent gap").
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Clients with plain gRPC stubs, which follow the recipe of `examples/bank`.
 //!
 //! Each attempt goes to a random node, and is repeated byte for byte. Producers die between their
-//! steps, and for some transactions the checker cannot reach its database until the faults are healed.
+//! steps, and for some transactions the checker cannot reach its database until the faults are
+//! healed.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

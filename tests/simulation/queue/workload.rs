@@ -246,8 +246,8 @@ async fn send_and_record(run: &Run, queue: Queue, messages: &[NewMessage]) {
     }
 }
 
-/// Sends a few messages with one key, and takes a new key. So each key has a last message, whose loss
-/// no later one hides.
+/// Sends a few messages with one key, and takes a new key. So each key has a last message, whose
+/// loss no later one hides.
 async fn produce_unique(run: Rc<Run>, mode: UniqueMode) {
     while run.world.phase() < Phase::Healed {
         let unique_key = Some(UniqueKey { number: run.world.next_number(), mode });
@@ -308,8 +308,8 @@ fn only(number: u64) -> String {
     json!({"number": [number]}).to_string()
 }
 
-/// Changes the filter of [`Queue::Chosen`], and publishes a message that only the new filter matches.
-/// A change with an unknown outcome may be applied much later, so the first one ends this.
+/// Changes the filter of [`Queue::Chosen`], and publishes a message that only the new filter
+/// matches. A change with an unknown outcome may be applied much later, so the first one ends this.
 async fn change_filters(run: Rc<Run>) {
     let attributes = [BODY_SCOPE, ("FilterPolicy", &only(0))];
     let endpoint = queue_arn(Queue::Chosen.name());

@@ -1,5 +1,5 @@
-//! `tercet backup`: takes, lists and verifies the backups of a target, and restores from them. The crate
-//! `tercet-backup` does the work, as it does for the backups that a cluster takes by itself.
+//! `tercet backup`: takes, lists and verifies the backups of a target, and restores from them. The
+//! crate `tercet-backup` does the work, as it does for the backups that a cluster takes by itself.
 
 mod cluster_key;
 mod restore_queue;
@@ -37,16 +37,16 @@ const LACKS_CLUSTER_KEY: &str = "the files are intact, but the keys at hand do n
 pub(crate) struct BackupArgs {
     #[command(subcommand)]
     command: BackupCommand,
-    /// File with the key of the backups. Unless the nodes have --backup-key, that is the cluster key.
-    /// A local cluster has its own.
+    /// File with the key of the backups. Unless the nodes have --backup-key, that is the cluster
+    /// key. A local cluster has its own.
     #[arg(long, env = "TERCET_BACKUP_KEY", value_name = "FILE", global = true)]
     backup_key: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 enum BackupCommand {
-    /// Take a backup now, to S3 or to a directory. It stores only what the previous one there lacks.
-    /// Exits with 1 if a shard was left out.
+    /// Take a backup now, to S3 or to a directory. It stores only what the previous one there
+    /// lacks. Exits with 1 if a shard was left out.
     #[command(after_help = "Examples:
   tercet backup create s3://backups/tercet --backup-key cluster.key
   tercet backup create /backup --server 10.0.0.1:7101 --server 10.0.0.1:8101")]
@@ -56,8 +56,8 @@ enum BackupCommand {
         /// Store everything anew, for example after `verify` has found damage.
         #[arg(long)]
         full: bool,
-        /// Continue the backups of another cluster, which can then write no more to this target. Never
-        /// use it in a rehearsal.
+        /// Continue the backups of another cluster, which can then write no more to this target.
+        /// Never use it in a rehearsal.
         #[arg(long)]
         take_over: bool,
         /// Afterwards, delete the backups that are not needed to go back this far.
@@ -75,7 +75,8 @@ enum BackupCommand {
         #[arg(long, value_name = "COUNT")]
         last: Option<usize>,
     },
-    /// Read all of a backup, and check it. Exits with 1 unless it can be restored with the keys at hand.
+    /// Read all of a backup, and check it. Exits with 1 unless it can be restored with the keys at
+    /// hand.
     #[command(after_help = "Example: tercet backup verify s3://backups/tercet@42")]
     Verify {
         /// TARGET@NUMBER, or a target for its latest backup.
@@ -103,7 +104,8 @@ pub(crate) async fn run(
 
     match args.command {
         BackupCommand::Create { target, full, take_over, keep, confirmation } => {
-            // App nodes need not have a key. Without one, the backup would use the published key of local clusters.
+            // App nodes need not have a key. Without one, the backup would use the published key of
+            // local clusters.
             if key_file.is_none() && options.cluster.nodes().await?.queue.is_empty() {
                 let advice = "name the file of the key for this backup with --backup-key";
                 return Err(Error::InvalidArgument(advice.to_owned()));

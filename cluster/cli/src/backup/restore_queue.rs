@@ -1,7 +1,9 @@
-//! `tercet backup restore-queue`: sends the messages that a queue had in a backup to a queue that may be in use.
+//! `tercet backup restore-queue`: sends the messages that a queue had in a backup to a queue that
+//! may be in use.
 //!
-//! The command can be repeated. A backup always lists its messages in the same order, and after each batch the
-//! position in that list is stored in the queue's metadata. An idempotency key covers the batch in between.
+//! The command can be repeated. A backup always lists its messages in the same order, and after
+//! each batch the position in that list is stored in the queue's metadata. An idempotency key
+//! covers the batch in between.
 
 use std::path::PathBuf;
 
@@ -38,7 +40,8 @@ pub(super) struct RestoreQueue {
     backup: BackupName,
     /// Name of the queue in the backup.
     queue: String,
-    /// Send the messages to this queue instead. A queue that does not exist gets the settings in the backup.
+    /// Send the messages to this queue instead. A queue that does not exist gets the settings in
+    /// the backup.
     #[arg(long = "as", value_name = "NAME")]
     target: Option<String>,
     /// Send the messages although this backup was restored into the queue before.
@@ -57,7 +60,8 @@ struct Checkpoint {
     source: String,
     /// The target's count of purged messages. After another purge, a restore begins anew.
     purged: u64,
-    /// The target's count of sent messages at the beginning. It tells two restores of one backup apart.
+    /// The target's count of sent messages at the beginning. It tells two restores of one backup
+    /// apart.
     sent_before: u64,
     has_created_queue: bool,
     sent: usize,
@@ -308,8 +312,8 @@ impl Sender<'_> {
         }
     }
 
-    /// Sends as many of the first messages as the queue accepts, and returns their number. The size of a batch is
-    /// halved while the queue is full, and doubled after a success.
+    /// Sends as many of the first messages as the queue accepts, and returns their number. The size
+    /// of a batch is halved while the queue is full, and doubled after a success.
     async fn send(&mut self, batch: &[StoredMessage]) -> Result<usize, Error> {
         let deadline = Instant::now() + RESTORE_ROOM_TIMEOUT;
         loop {
@@ -340,7 +344,8 @@ impl Sender<'_> {
         }
     }
 
-    /// Gives a new queue the limits of the `original`. Returns how many messages all runs have sent.
+    /// Gives a new queue the limits of the `original`. Returns how many messages all runs have
+    /// sent.
     async fn finish(mut self, original: &QueueAttributes) -> Result<usize, Error> {
         let mut limits = QueueAttributes::default();
         if self.checkpoint.has_created_queue {

@@ -1,4 +1,5 @@
-//! Says what an installation changes. It names the keys and the variables that differ, and never shows them.
+//! Says what an installation changes. It names the keys and the variables that differ, and never
+//! shows them.
 
 use std::collections::BTreeSet;
 

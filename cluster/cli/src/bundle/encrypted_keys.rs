@@ -1,5 +1,5 @@
-//! Stores the keys of a node as encrypted credentials of systemd. Only the TPM of the host can open them, so a copy
-//! of its disk shows no message. systemd gives them to the service in memory.
+//! Stores the keys of a node as encrypted credentials of systemd. Only the TPM of the host can open
+//! them, so a copy of its disk shows no message. systemd gives them to the service in memory.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -34,7 +34,8 @@ fn device_of(path: &str) -> Option<u64> {
     fs::metadata(path).ok().map(|metadata| metadata.dev())
 }
 
-/// Replaces the keys among `files` by their encrypted form, and makes `settings` name the credentials.
+/// Replaces the keys among `files` by their encrypted form, and makes `settings` name the
+/// credentials.
 pub(super) fn encrypt(
     server: &Server,
     settings: &mut Table,

@@ -1,4 +1,5 @@
-//! The operator's folder of a cluster. The bundles are made from the rest, and can always be made again.
+//! The operator's folder of a cluster. The bundles are made from the rest, and can always be made
+//! again.
 //!
 //! ```text
 //!  hosts.toml      which host runs what           bundles/      HOST.bundle
@@ -58,7 +59,8 @@ pub(super) struct Written {
 }
 
 impl Folder {
-    /// Creates the folder with its secrets. Fails if it has content, or the context's name is taken.
+    /// Creates the folder with its secrets. Fails if it has content, or the context's name is
+    /// taken.
     pub(super) fn create(path: PathBuf, hosts: &Hosts) -> Result<Self, Error> {
         let folder = Self { path };
         if is_present(&folder.path)?
@@ -142,7 +144,8 @@ impl Folder {
 
         let authority = Authority::open(&self.secret("ca"))?;
         let settings: Settings = read_toml(&self.path.join(SETTINGS_FILE))?;
-        // Nothing stored depends on the operator's key pair, so deleting its file is the way to replace it.
+        // Nothing stored depends on the operator's key pair, so deleting its file is the way to
+        // replace it.
         create_operator_key(&self.secret(render::OPERATOR_KEY_FILE))?;
         Ok((authority, settings))
     }
@@ -160,8 +163,8 @@ impl Folder {
             .check(replaced)
     }
 
-    /// Stores `hosts`, and writes all that follows from them. Nothing is changed if a setting is invalid,
-    /// or a secret is missing.
+    /// Stores `hosts`, and writes all that follows from them. Nothing is changed if a setting is
+    /// invalid, or a secret is missing.
     pub(super) fn write(&self, hosts: &Hosts) -> Result<Written, Error> {
         let (authority, settings) = self.read_inputs(hosts)?;
         let secrets = self.secret("");

@@ -36,7 +36,8 @@ pub(super) struct Bundle {
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct NodeBundle {
     pub(super) number: u64,
-    /// The host resolves these names for `--proxy`, because the operator's machine may see other addresses.
+    /// The host resolves these names for `--proxy`, because the operator's machine may see other
+    /// addresses.
     pub(super) load_balancers: Vec<String>,
     pub(super) settings: Table,
     pub(super) files: Files,

@@ -95,8 +95,8 @@ impl Tier {
         Self { endpoint, load_balancers, ..Self::default() }
     }
 
-    /// Gives each host a node with a new number, and returns these nodes. `zones` has one zone for each
-    /// host, or none if the other nodes have none.
+    /// Gives each host a node with a new number, and returns these nodes. `zones` has one zone for
+    /// each host, or none if the other nodes have none.
     pub(super) fn add(&mut self, hosts: &[String], zones: &[String]) -> Result<Vec<Node>, Error> {
         let needs_zones = !zones.is_empty() || self.nodes.iter().any(|node| node.zone.is_some());
         if needs_zones && (zones.len() != hosts.len() || zones.iter().any(String::is_empty)) {

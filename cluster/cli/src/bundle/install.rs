@@ -1,7 +1,7 @@
 //! `tercet install`: puts a bundle in place on its host, and starts the services.
 //!
-//! A bundle that does not fit the host changes nothing, and a node that does not start with it gets its former
-//! files back. An interrupted command can be repeated.
+//! A bundle that does not fit the host changes nothing, and a node that does not start with it gets
+//! its former files back. An interrupted command can be repeated.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
@@ -28,7 +28,8 @@ use crate::output::{Record, note, remember_host};
 use crate::target::CommonOptions;
 
 const RESTORE_SETTING: &str = "restore";
-/// A node reads these settings only when it starts for the first time, so a change needs no restart.
+/// A node reads these settings only when it starts for the first time, so a change needs no
+/// restart.
 const FIRST_START_SETTINGS: [&str; 2] = ["member", RESTORE_SETTING];
 /// The file that marks a running node as outdated, from the first changed file until its restart.
 const RESTART_MARKER: &str = "restart-needed";
@@ -42,23 +43,27 @@ pub(crate) struct InstallOptions {
     /// can stop, and whether it starts again.
     #[arg(long)]
     dry_run: bool,
-    /// Install the bundle although its folder lacks a change that this host has. That change is undone.
+    /// Install the bundle although its folder lacks a change that this host has. That change is
+    /// undone.
     #[arg(long)]
     accept_outdated: bool,
     /// Start from this backup. The host must have no data, and all nodes must get the same backup.
     #[arg(long, value_name = "TARGET@NUMBER")]
     restore: Option<String>,
-    /// Restart a node even if a shard stops meanwhile, as is needed in a cluster that does not work.
+    /// Restart a node even if a shard stops meanwhile, as is needed in a cluster that does not
+    /// work.
     #[arg(long)]
     force: bool,
-    /// Install the bundle although the name of its host does not resolve to this machine, as behind NAT.
+    /// Install the bundle although the name of its host does not resolve to this machine, as behind
+    /// NAT.
     #[arg(long)]
     any_host: bool,
-    /// Store the keys as encrypted credentials of systemd, which only this host's TPM can open. Later installations
-    /// keep that.
+    /// Store the keys as encrypted credentials of systemd, which only this host's TPM can open.
+    /// Later installations keep that.
     #[arg(long)]
     encrypt_keys: bool,
-    /// Only write the keys and the certificate of each node to DIR/queue and DIR/app, as for a container.
+    /// Only write the keys and the certificate of each node to DIR/queue and DIR/app, as for a
+    /// container.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["restore", "force", "encrypt_keys", "dry_run"])]
     unpack: Option<PathBuf>,
 }
@@ -150,7 +155,8 @@ fn prepare_nodes(
         match NodeInstallation::prepare(server, &bundle.host, node, options) {
             Ok(node) => nodes.push(node),
             Err(error) => {
-                // If the folder is outdated, that is the better explanation why its node does not fit the data.
+                // If the folder is outdated, that is the better explanation why its node does not
+                // fit the data.
                 check_revisions(bundle, options)?;
                 return Err(error);
             }
@@ -233,7 +239,8 @@ pub(super) struct Installed {
 }
 
 impl NodeInstallation {
-    /// Works out what the host needs, and changes nothing. Fails if the bundle does not fit the host's data.
+    /// Works out what the host needs, and changes nothing. Fails if the bundle does not fit the
+    /// host's data.
     fn prepare(
         server: &'static Server,
         host: &str,
@@ -388,8 +395,8 @@ impl NodeInstallation {
         write_files(self.server.folder, &files, Some(self.user_id))
     }
 
-    /// Runs `tercet node check-stop`. A process has only one identity, and each of the two servers needs its own, so
-    /// the check is another process.
+    /// Runs `tercet node check-stop`. A process has only one identity, and each of the two servers
+    /// needs its own, so the check is another process.
     fn wait_until_it_can_stop(&self) -> Result<(), Error> {
         let program = std::env::current_exe().map_err(Error::on(Path::new("tercet")))?;
         let wait = format!("--wait={}s", INSTALL_TIMEOUT.as_secs());
@@ -511,7 +518,8 @@ impl Installed {
         keys_in(old).is_disjoint(&keys_in(new))
     }
 
-    /// Whether a node that runs with what is installed needs a restart for these settings and files.
+    /// Whether a node that runs with what is installed needs a restart for these settings and
+    /// files.
     pub(super) fn differs_from(&self, settings: &Table, files: &Files) -> bool {
         let mut keys = files.iter().filter(|(name, _)| !is_certificate_file(name));
         self.files.contains_key(RESTART_MARKER)
@@ -618,8 +626,8 @@ fn is_no_text_file(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory | ErrorKind::InvalidData)
 }
 
-/// Writes files that only `owner`, or else root, can read. All are complete before the first replaces its
-/// predecessor, so that a certificate and its key change at nearly the same time.
+/// Writes files that only `owner`, or else root, can read. All are complete before the first
+/// replaces its predecessor, so that a certificate and its key change at nearly the same time.
 fn write_files(folder: &str, files: &Files, owner: Option<u32>) -> Result<(), Error> {
     let folder = Path::new(folder);
     let mut written = Vec::new();

@@ -1,7 +1,8 @@
 //! Completes the configuration of `HAProxy` on its host, so that it follows the names of the nodes.
 //!
-//! Its own resolver knows neither `/etc/hosts` nor search domains. So the host finds out how each name resolves. Each
-//! node also gets its present address, with which `HAProxy` serves after a power failure, before DNS is back.
+//! Its own resolver knows neither `/etc/hosts` nor search domains. So the host finds out how each
+//! name resolves. Each node also gets its present address, with which `HAProxy` serves after a
+//! power failure, before DNS is back.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -98,7 +99,8 @@ fn look_up(arguments: &[&str]) -> Option<(Ipv4Addr, String)> {
     Some((words.next()?.parse().ok()?, words.nth(1)?.to_owned()))
 }
 
-/// The lines of the configuration that these files remove and add, and the other files that they replace.
+/// The lines of the configuration that these files remove and add, and the other files that they
+/// replace.
 pub(super) fn changes(new: &Files) -> Vec<String> {
     let mut changes = Vec::new();
     for (name, new) in new {

@@ -5,8 +5,8 @@
 //!  tercet cluster init ───> folder ──> HOST.bundle ──> tercet install
 //!  tercet cluster bundle ──────┘
 //! ```
-//! The commands on the left only write files; the operator chooses how a bundle gets to its host. A bundle
-//! lacks the key of the certificate authority.
+//! The commands on the left only write files; the operator chooses how a bundle gets to its host. A
+//! bundle lacks the key of the certificate authority.
 
 mod changes;
 mod encrypted_keys;
@@ -43,11 +43,12 @@ const APP_PATTERNS: [&str; 4] = ["credits-*", "journal-*", "packet-*", "webhooks
 /// The nodes of a new server.
 #[derive(Debug, clap::Args)]
 struct NewNodes {
-    /// Names or IPv4 addresses of the nodes' hosts, with commas; at least three. All hosts and your machine
-    /// must reach them by these.
+    /// Names or IPv4 addresses of the nodes' hosts, with commas; at least three. All hosts and your
+    /// machine must reach them by these.
     #[arg(long, required = true, value_name = "HOSTS", value_delimiter = ',', value_parser = parse_host)]
     hosts: Vec<String>,
-    /// The zone of each host, such as its rack, in the same order. The cluster then survives the loss of a zone.
+    /// The zone of each host, such as its rack, in the same order. The cluster then survives the
+    /// loss of a zone.
     #[arg(long, value_name = "ZONES", value_delimiter = ',')]
     zones: Vec<String>,
 }
@@ -66,11 +67,12 @@ pub(crate) struct InitOptions {
     /// Install no load balancer, because you have your own.
     #[arg(long, conflicts_with = "load_balancer")]
     no_load_balancer: bool,
-    /// Name under which clients reach the cluster. Default: that of the first load balancer, or else host.
+    /// Name under which clients reach the cluster. Default: that of the first load balancer, or
+    /// else host.
     #[arg(long, value_name = "HOST", value_parser = parse_host)]
     endpoint: Option<String>,
-    /// Your company's certificate for the endpoint: its chain, and then its private key (PEM). Browsers and SQS
-    /// clients then need no ca.crt.
+    /// Your company's certificate for the endpoint: its chain, and then its private key (PEM).
+    /// Browsers and SQS clients then need no ca.crt.
     #[arg(long, value_name = "FILE", conflicts_with = "no_load_balancer")]
     certificate: Option<PathBuf>,
     /// Name of your context for the cluster. Default: the name of the folder.
@@ -98,10 +100,12 @@ pub(crate) struct BundleOptions {
     /// Name under which clients reach the queue from now on.
     #[arg(long, value_name = "HOST", value_parser = parse_host, conflicts_with = "app")]
     endpoint: Option<String>,
-    /// A new certificate of your company for the load balancer: its chain, and then its private key (PEM).
+    /// A new certificate of your company for the load balancer: its chain, and then its private key
+    /// (PEM).
     #[arg(long, value_name = "FILE")]
     certificate: Option<PathBuf>,
-    /// Take a step in replacing the certificate authority. Install all bundles before the next step.
+    /// Take a step in replacing the certificate authority. Install all bundles before the next
+    /// step.
     #[arg(long, value_enum, value_name = "STEP")]
     new_authority: Option<new_authority::Step>,
     /// Change the hosts of the payment server instead of those of the queue.
@@ -122,7 +126,8 @@ pub(crate) struct AddPaymentsOptions {
     /// Public name of the phone page. Passkeys are bound to it, so it cannot change later.
     #[arg(long, value_name = "HOST", value_parser = parse_host)]
     site: String,
-    /// File with a certificate for that name that phones trust: its chain, and then its private key (PEM).
+    /// File with a certificate for that name that phones trust: its chain, and then its private key
+    /// (PEM).
     #[arg(long, value_name = "FILE")]
     certificate: PathBuf,
 }
@@ -277,7 +282,8 @@ fn read_certificate(file: &Path, tier: &Tier) -> Result<String, Error> {
     }
 }
 
-/// Creates the payment server's key pair in the folder's cluster, unless an interrupted command has done so.
+/// Creates the payment server's key pair in the folder's cluster, unless an interrupted command has
+/// done so.
 async fn create_app_key_pair(folder: &Folder, hosts: &Hosts) -> Result<(), Error> {
     let file = folder.secret(render::QUEUE_KEY_FILE);
     if is_present(&file)? {

@@ -1,4 +1,5 @@
-//! Replaces the certificate authority in three steps, so that the nodes trust each other throughout.
+//! Replaces the certificate authority in three steps, so that the nodes trust each other
+//! throughout.
 
 use std::fs;
 

@@ -8,8 +8,8 @@ use toml::Table;
 
 use crate::error::Error;
 
-/// Runs a program, and returns its output. If it exits with a failure, the error is a `Call` with that output as
-/// its reason.
+/// Runs a program, and returns its output. If it exits with a failure, the error is a `Call` with
+/// that output as its reason.
 pub(super) fn run(program: &str, arguments: &[&str]) -> Result<String, Error> {
     run_with_input(program, arguments, "")
 }

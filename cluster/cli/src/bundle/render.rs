@@ -1,4 +1,5 @@
-//! Makes the bundles and the configuration of Prometheus from the hosts, the settings and the secrets.
+//! Makes the bundles and the configuration of Prometheus from the hosts, the settings and the
+//! secrets.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -237,7 +238,8 @@ impl Renderer<'_> {
         };
 
         let servers = tier.nodes.iter().map(|Node { number, host, .. }| {
-            // This name is in each node's certificate, also if the host is known only by its address.
+            // This name is in each node's certificate, also if the host is known only by its
+            // address.
             let name = node_name(server.kind, *number).dns();
             format!("  server {host} {host}:{} verifyhost {name}", server.http_port)
         });
@@ -350,7 +352,8 @@ fn certificate_advice(server: &Server, reason: &WebCertificateError) -> String {
     format!("secrets/{}: {reason}; give a new one with {flags}", server.web_certificate_file)
 }
 
-/// Whether a variable looks like a secret. A value with `@` may be the URL of a proxy, with its password.
+/// Whether a variable looks like a secret. A value with `@` may be the URL of a proxy, with its
+/// password.
 fn is_secret(variable: &str, value: &str) -> bool {
     ["_KEY", "_SECRET", "_TOKEN", "_PASSWORD"].iter().any(|end| variable.ends_with(end))
         || value.contains('@')

@@ -1,8 +1,9 @@
-//! Tells a bundle of an outdated copy of the operator's folder from a current one, as Git does with a push.
+//! Tells a bundle of an outdated copy of the operator's folder from a current one, as Git does with
+//! a push.
 //!
-//! Each change of the folder appends a *revision* to a list, and a bundle has the whole list. A host refuses a bundle
-//! that lacks the revision which it has installed. The settings and the secrets have a list each, because they are
-//! shared in different ways.
+//! Each change of the folder appends a *revision* to a list, and a bundle has the whole list. A
+//! host refuses a bundle that lacks the revision which it has installed. The settings and the
+//! secrets have a list each, because they are shared in different ways.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +21,8 @@ const FILE: &str = "revisions";
 pub(super) const HOST_FOLDER: &str = "/etc/tercet";
 const HASH_DIGITS: usize = 16;
 
-/// The lists by what they are about. A revision is its number and a hash of the content; the oldest comes first.
+/// The lists by what they are about. A revision is its number and a hash of the content; the oldest
+/// comes first.
 pub(super) type Revisions = BTreeMap<String, Vec<String>>;
 
 /// Adds a revision to the list in `folder`, unless the last one has this content. Returns the list.
@@ -36,7 +38,8 @@ pub(super) fn record(folder: &Path, content: &str) -> Result<Vec<String>, Error>
     Ok(list)
 }
 
-/// The keys, certificates and variables below a folder. Files that an editor or a desktop leaves there do not count.
+/// The keys, certificates and variables below a folder. Files that an editor or a desktop leaves
+/// there do not count.
 pub(super) fn secrets_in(folder: &Path) -> Result<String, Error> {
     let entries = fs::read_dir(folder).map_err(Error::on(folder))?;
     let mut paths: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();

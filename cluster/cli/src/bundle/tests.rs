@@ -145,7 +145,8 @@ fn an_installation_keeps_foreign_data_and_restarts_a_node_only_if_it_must() {
     let parse = |settings: &str| settings.parse::<toml::Table>().expect("it is TOML");
     let installed =
         |has_data| Installed { settings: parse("node = 1"), files: files("old\n", "a"), has_data };
-    // The settings and the cluster key of the bundle; whether it fits the data, and needs a restart.
+    // The settings and the cluster key of the bundle; whether it fits the data, and needs a
+    // restart.
     for (settings, key, fits, restarts) in [
         ("node = 1", "old\n", true, false),
         ("node = 1\nmember.4 = 'd:7101'", "old\n", true, false),

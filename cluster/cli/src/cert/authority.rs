@@ -96,7 +96,8 @@ impl Authority {
         &self.trusted
     }
 
-    /// The names and contents of the files of a certificate with a new key. Fails if a name is invalid.
+    /// The names and contents of the files of a certificate with a new key. Fails if a name is
+    /// invalid.
     pub(crate) fn sign(
         &self,
         request: &CertificateRequest<'_>,

@@ -1,5 +1,5 @@
-//! The certificate authority of a cluster, and `tercet cert`. Bundles, the Helm chart and local clusters issue their
-//! certificates themselves.
+//! The certificate authority of a cluster, and `tercet cert`. Bundles, the Helm chart and local
+//! clusters issue their certificates themselves.
 //!
 //! Each certificate has a directory with ca.crt, tls.crt and tls.key, which nodes and `--certs`
 //! read. Only the owner can read keys.

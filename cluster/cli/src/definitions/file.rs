@@ -441,7 +441,8 @@ impl QueueDefinition {
         }
     }
 
-    /// The attributes for the server. A policy that the file omits is empty, which removes the present one.
+    /// The attributes for the server. A policy that the file omits is empty, which removes the
+    /// present one.
     pub(super) fn attributes(&self) -> QueueAttributes {
         let transaction = self.transaction.map(|Transaction { first_check, max_checks }| {
             TransactionPolicy { first_check_s: first_check.0, max_checks }
@@ -622,7 +623,8 @@ impl SubscriptionDefinition {
         }
     }
 
-    /// Whether the server has left out most of its URL, because the key pair may not manage the topic.
+    /// Whether the server has left out most of its URL, because the key pair may not manage the
+    /// topic.
     pub(super) fn is_redacted(&self) -> bool {
         self.url.as_ref().is_some_and(|url| url.ends_with("/***"))
     }

@@ -166,8 +166,8 @@ async fn find_losses(
     Ok(all)
 }
 
-/// Applies a file to the test server with this gRPC address, for `tercet dev --init`. Fails if the file is
-/// invalid, or the server refuses a change.
+/// Applies a file to the test server with this gRPC address, for `tercet dev --init`. Fails if the
+/// file is invalid, or the server refuses a change.
 pub async fn init_dev_server(file: &Path, address: String) -> Result<(), Error> {
     let wanted = read_file(file)?;
     connection::configure_for_dev()?;

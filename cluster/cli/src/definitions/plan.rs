@@ -1,5 +1,5 @@
-//! The changes that turn the definitions of a server into those of a file, in an order in which each
-//! finds the queues that it names.
+//! The changes that turn the definitions of a server into those of a file, in an order in which
+//! each finds the queues that it names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,8 @@ use super::file::{
     SubscriptionDefinition, TopicDefinition,
 };
 
-/// Why a file cannot be applied: it contradicts itself, or needs a change that the server cannot make.
+/// Why a file cannot be applied: it contradicts itself, or needs a change that the server cannot
+/// make.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PlanError {
     #[error("{subject} needs the queue {queue}; add [queues.{queue:?}]")]
@@ -340,7 +341,8 @@ fn plan_queues(
     Ok(changes)
 }
 
-/// The length of the chain of dead-letter queues that begins with `name`. It is bounded, because of cycles.
+/// The length of the chain of dead-letter queues that begins with `name`. It is bounded, because of
+/// cycles.
 fn dead_letter_depth(queues: &BTreeMap<String, QueueDefinition>, name: &str) -> usize {
     let chain =
         std::iter::successors(Some(name), |name| queues.get(*name)?.dead_letter_queue.as_deref());

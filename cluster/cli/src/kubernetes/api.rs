@@ -60,7 +60,8 @@ impl Api {
         release: &str,
         files: &Files,
     ) -> Result<(), Error> {
-        // Argo CD would prune a secret with the label app.kubernetes.io/instance, and an owner would delete it.
+        // Argo CD would prune a secret with the label app.kubernetes.io/instance, and an owner
+        // would delete it.
         let metadata = json!({"name": name, "labels": {"tercet.io/release": release}});
         let body = json!({"metadata": metadata, "stringData": files});
 

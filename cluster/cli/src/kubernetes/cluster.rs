@@ -1,4 +1,5 @@
-//! The part of the plan that needs a running cluster: its members, the payment server's key pair, and roles.
+//! The part of the plan that needs a running cluster: its members, the payment server's key pair,
+//! and roles.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -68,7 +69,8 @@ async fn join_nodes(options: &CommonOptions, plan: &Plan, kind: NodeKind) -> Res
     Ok(())
 }
 
-/// The command that gives a node its place, unless it has that. `shard_voters` are the members that are no standbys.
+/// The command that gives a node its place, unless it has that. `shard_voters` are the members that
+/// are no standbys.
 fn join_command<'a>(
     node: &'a Node,
     members: &BTreeSet<String>,
@@ -87,7 +89,8 @@ fn join_command<'a>(
     Some(command)
 }
 
-/// Creates the key pair, unless its secret has one that the cluster knows. That one gets the wanted grants.
+/// Creates the key pair, unless its secret has one that the cluster knows. That one gets the wanted
+/// grants.
 async fn create_key_pair(
     api: &Api,
     plan: &Plan,
@@ -201,7 +204,8 @@ async fn apply_role(role: &Role, stored: Option<&Key>) -> Result<(), Error> {
     Ok(())
 }
 
-/// The values of `--grant` that turn the stored grants into the wanted ones. Fails if one of those is invalid.
+/// The values of `--grant` that turn the stored grants into the wanted ones. Fails if one of those
+/// is invalid.
 fn grant_changes(
     stored: &[KeyGrant],
     wanted: &[String],

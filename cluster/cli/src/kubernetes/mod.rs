@@ -1,12 +1,13 @@
-//! `tercet kubernetes`: the program of the Helm chart's admin pod. The chart turns its values into a
-//! plan, and this command carries it out.
+//! `tercet kubernetes`: the program of the Helm chart's admin pod. The chart turns its values into
+//! a plan, and this command carries it out.
 //!
 //! ```text
 //!  plan ─┬─> secrets   keys and certificates, checked every few minutes ──> api
 //!        └─> cluster   members, the app's key pair and roles, once for each plan
 //! ```
 //!
-//! Invariant: each step first looks at what exists, so the command can be ended and repeated at any time.
+//! Invariant: each step first looks at what exists, so the command can be ended and repeated at any
+//! time.
 
 mod api;
 mod cluster;
@@ -92,8 +93,8 @@ async fn follow(
     }
 }
 
-/// Runs another command of `tercet`, and returns its output. As a process of its own, it can fail and be
-/// repeated like an operator's command.
+/// Runs another command of `tercet`, and returns its output. As a process of its own, it can fail
+/// and be repeated like an operator's command.
 async fn tercet(arguments: &[&str]) -> Result<String, Error> {
     let what = format!("tercet {}", arguments.join(" "));
     let program = std::env::current_exe().map_err(Error::call(&what))?;

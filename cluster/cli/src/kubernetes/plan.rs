@@ -1,4 +1,5 @@
-//! What the chart asks for. `deploy/helm/tercet/templates/_plan.tpl` writes it. It contains no secret.
+//! What the chart asks for. `deploy/helm/tercet/templates/_plan.tpl` writes it. It contains no
+//! secret.
 
 use serde::Deserialize;
 

@@ -142,8 +142,8 @@ async fn issue_certificates(
     Ok(())
 }
 
-/// Whether a certificate has the wanted names and authorities, and lasts long enough. Fails if somebody
-/// else has issued it, because the other nodes might not trust a new one.
+/// Whether a certificate has the wanted names and authorities, and lasts long enough. Fails if
+/// somebody else has issued it, because the other nodes might not trust a new one.
 fn is_current(
     wanted: &Certificate,
     stored: &Files,

@@ -1,6 +1,7 @@
 //! The endpoints of a local cluster for SQS and gRPC. A client knows only one address, so a process
-//! stands in for the load balancer of a real cluster: it passes each connection on to a node that is
-//! ready. When that node dies or hangs, the connection ends, and the client's retry gets another one.
+//! stands in for the load balancer of a real cluster: it passes each connection on to a node that
+//! is ready. When that node dies or hangs, the connection ends, and the client's retry gets another
+//! one.
 //!
 //! It listens on loopback only. It ends with `dev down`, or by itself when no node runs any more.
 
@@ -45,7 +46,8 @@ fn process(directory: &ClusterDir) -> Option<Process> {
     Some(Process::new(NAME, pid, binary_name(NodeKind::Queue), directory.path().to_owned()))
 }
 
-/// Starts the balancer unless it runs, and returns when it listens. The caller holds the directory's lock.
+/// Starts the balancer unless it runs, and returns when it listens. The caller holds the
+/// directory's lock.
 pub(super) async fn start(directory: &ClusterDir, cluster: &ClusterFile) -> Result<(), Error> {
     if cluster.sqs_port.is_none() || process(directory).is_some_and(|it| it.is_running()) {
         return Ok(());
@@ -133,8 +135,9 @@ async fn forward(mut client: TcpStream, directory: ClusterDir, backend: Backend)
     }
 }
 
-/// Connects to the first node that says that it is ready. A suspended one would accept the connection and
-/// never answer. During an election none is ready; then any node takes the call, and waits for a leader.
+/// Connects to the first node that says that it is ready. A suspended one would accept the
+/// connection and never answer. During an election none is ready; then any node takes the call, and
+/// waits for a leader.
 async fn connect(cluster: &ClusterFile, backend: Backend) -> Option<(&NodeEntry, TcpStream)> {
     let mut probes = FuturesUnordered::new();
     for node in &cluster.queue {

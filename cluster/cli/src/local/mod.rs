@@ -168,7 +168,8 @@ fn flags_of(cluster: &ClusterFile) -> ServerFlags {
     ServerFlags { queue_flags: cluster.queue_flags.clone(), app_flags: cluster.app_flags.clone() }
 }
 
-/// Takes back the flags that a failed start has saved. A mistyped one would make each later start fail too.
+/// Takes back the flags that a failed start has saved. A mistyped one would make each later start
+/// fail too.
 fn restore_flags(directory: &ClusterDir, former: ServerFlags) -> Result<(), Error> {
     let Some(saved) = directory.read()? else { return Ok(()) };
     if flags_of(&saved) == former {
@@ -295,7 +296,8 @@ pub(crate) async fn kill(
     Ok(node)
 }
 
-/// As [`kill`], for a node given by name. Errors: `NodeNotFound`, `NodeNotRunning`, `NodeStillExiting`.
+/// As [`kill`], for a node given by name. Errors: `NodeNotFound`, `NodeNotRunning`,
+/// `NodeStillExiting`.
 pub async fn kill_node(directory: &ClusterDir, name: &str, signal: Signal) -> Result<(), Error> {
     let cluster = directory.cluster()?;
     let (kind, entry) = cluster.find(name)?;
@@ -324,8 +326,8 @@ async fn resolve(directory: &ClusterDir, target: &NodeSelector) -> Result<String
     admin::leader_of(&views, FIRST_SHARD).ok_or(Error::NoLeader { shard })
 }
 
-/// The name of the node that the selector matches. Waits until the selected shard has a leader, and fails with
-/// `NoLeader` after [`READY_TIMEOUT`].
+/// The name of the node that the selector matches. Waits until the selected shard has a leader, and
+/// fails with `NoLeader` after [`READY_TIMEOUT`].
 pub async fn wait_for_leader(
     directory: &ClusterDir,
     target: &NodeSelector,
@@ -434,7 +436,8 @@ fn running_processes<'a>(
 }
 
 /// Starts a new, empty node in a running cluster. Returns when it reports its status. It is not
-/// a member yet. A node that does not start is removed again. It gets the zone of its `predecessor`.
+/// a member yet. A node that does not start is removed again. It gets the zone of its
+/// `predecessor`.
 pub(crate) async fn start_new_node(
     directory: &ClusterDir,
     kind: NodeKind,

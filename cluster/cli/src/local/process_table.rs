@@ -18,7 +18,8 @@ pub(super) enum ProcessState {
     /// It is still loading its program, and has no command line yet.
     Starting,
     Running,
-    /// It was killed, and still has its files and ports open. Just after its start it may look the same.
+    /// It was killed, and still has its files and ports open. Just after its start it may look the
+    /// same.
     Exiting,
     /// It has ended. Another process may have its pid.
     Gone,

@@ -35,7 +35,8 @@ impl Probe {
     }
 }
 
-/// Returns when a node no longer answers at all. One that only says that it is not ready still completes its calls.
+/// Returns when a node no longer answers at all. One that only says that it is not ready still
+/// completes its calls.
 pub(super) async fn wait_until_hung(entry: &NodeEntry) {
     loop {
         sleep(HANG_TIMEOUT).await;
@@ -87,7 +88,8 @@ pub(super) async fn wait_until_ready(
     Err(Error::NotReady { node: entry.node.clone(), what, tail: tail(&directory.log(&entry.node)) })
 }
 
-/// Whether a node's HTTP address answers a GET of `path`, such as `/readyz`, with 200. It has no timeout.
+/// Whether a node's HTTP address answers a GET of `path`, such as `/readyz`, with 200. It has no
+/// timeout.
 pub async fn probe(address: &str, path: &str) -> bool {
     let probe = async {
         let mut stream = connection::http(address).await?;

@@ -28,7 +28,8 @@ fn pid_file(directory: &ClusterDir) -> PathBuf {
 }
 
 /// Runs `script` against the first app node, and returns the shop's URL when it is ready. The shop
-/// runs until [`super::stop_all`]. Fails if the cluster has no app node, or the shop does not become ready.
+/// runs until [`super::stop_all`]. Fails if the cluster has no app node, or the shop does not
+/// become ready.
 pub async fn start_shop(directory: &ClusterDir, script: &str) -> Result<String, Error> {
     let cluster = directory.cluster()?;
     let app = cluster.app.first().ok_or(Error::NoApp)?;

@@ -1,5 +1,6 @@
 //! `tercet message`: finds, shows and changes single messages. A message is named by
-//! the `MessageId` that SQS clients see. All messages of a tenant are deleted or moved by a redrive.
+//! the `MessageId` that SQS clients see. All messages of a tenant are deleted or moved by a
+//! redrive.
 
 mod records;
 mod search;
@@ -33,8 +34,8 @@ pub(crate) enum MessageCommand {
   tercet message search orders --attribute customer=acme
   tercet message search orders --min-received 5 --state in-flight --ids")]
     Search(SearchOptions),
-    /// Find a message by its id, with or without its queue. It shows where the message is, why it waits,
-    /// and what happened to it. Exits with 1 if nothing is known.
+    /// Find a message by its id, with or without its queue. It shows where the message is, why it
+    /// waits, and what happened to it. Exits with 1 if nothing is known.
     #[command(
         allow_missing_positional = true,
         after_help = "Examples:
@@ -42,13 +43,14 @@ pub(crate) enum MessageCommand {
   tercet message show orders bb1a05ba-0100-4c1e-9f3a-000100000007"
     )]
     Show {
-        /// The queue in which the message is, or to which it was sent [default: any that you may manage].
+        /// The queue in which the message is, or to which it was sent [default: any that you may
+        /// manage].
         queue: Option<String>,
         /// Its MessageId.
         id: String,
     },
-    /// Delete messages by their ids, also if they are delayed or in flight, or all of a tenant. Exits with 1
-    /// if any is refused.
+    /// Delete messages by their ids, also if they are delayed or in flight, or all of a tenant.
+    /// Exits with 1 if any is refused.
     #[command(after_help = "Examples:
   tercet message delete orders bb1a05ba-0100-4c1e-9f3a-000100000007
   tercet message delete orders --group acme
@@ -67,7 +69,8 @@ pub(crate) enum MessageCommand {
         after_help = "Example: tercet message retry dead bb1a05ba-0100-4c1e-9f3a-000100000007"
     )]
     Retry(Selection),
-    /// Move messages to another queue by their ids, or all of a tenant. Exits with 1 if any is refused.
+    /// Move messages to another queue by their ids, or all of a tenant. Exits with 1 if any is
+    /// refused.
     #[command(after_help = "Examples:
   tercet message move orders bb1a05ba-0100-4c1e-9f3a-000100000007 --to dead
   tercet message move orders --group acme --to parked")]
@@ -80,14 +83,14 @@ pub(crate) enum MessageCommand {
         #[arg(long, value_name = "QUEUE")]
         to: String,
     },
-    /// Commit undecided half messages in place of their producer, so that they are delivered. Exits with 1
-    /// if any is refused.
+    /// Commit undecided half messages in place of their producer, so that they are delivered. Exits
+    /// with 1 if any is refused.
     #[command(
         after_help = "Example: tercet message search orders --state half -n 0 --ids | tercet message commit orders -"
     )]
     Commit(Selection),
-    /// Roll undecided half messages back in place of their producer, so that they are never delivered.
-    /// Exits with 1 if any is refused.
+    /// Roll undecided half messages back in place of their producer, so that they are never
+    /// delivered. Exits with 1 if any is refused.
     #[command(
         after_help = "Example: tercet message rollback orders bb1a05ba-0100-4c1e-9f3a-000100000007"
     )]

@@ -53,7 +53,8 @@ pub(crate) struct SearchOptions {
     /// Only messages with this text in their bodies.
     #[arg(long, value_name = "TEXT")]
     body: Option<String>,
-    /// Only messages with this MessageGroupId: the message group in a FIFO queue, the tenant in a standard queue.
+    /// Only messages with this MessageGroupId: the message group in a FIFO queue, the tenant in a
+    /// standard queue.
     #[arg(long)]
     group: Option<String>,
     /// Only dead letters of this queue.

@@ -1,5 +1,5 @@
-//! `tercet message move` and `delete` for all messages of a tenant. The cluster does it as a redrive, so
-//! it goes on if the command is interrupted.
+//! `tercet message move` and `delete` for all messages of a tenant. The cluster does it as a
+//! redrive, so it goes on if the command is interrupted.
 
 use tercet_client::{Client, StartRedriveRequest};
 
@@ -11,8 +11,8 @@ use crate::queue::run_to_end;
 /// Selects all messages of a tenant.
 #[derive(Debug, clap::Args)]
 pub(crate) struct TenantOptions {
-    /// Instead of ids: all messages with this MessageGroupId that are visible or in backoff. The cluster goes on
-    /// if the command is interrupted; `tercet queue redrive cancel` stops it.
+    /// Instead of ids: all messages with this MessageGroupId that are visible or in backoff. The
+    /// cluster goes on if the command is interrupted; `tercet queue redrive cancel` stops it.
     // The conflict also makes the ids optional.
     #[arg(long = "group", value_name = "GROUP", conflicts_with = "ids", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     tenant: Option<String>,

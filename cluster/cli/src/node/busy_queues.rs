@@ -95,7 +95,8 @@ async fn migrate(
     }
 }
 
-/// A queue that is worth a migration. The greatest is the best: first by its shard's load, then by the gain.
+/// A queue that is worth a migration. The greatest is the best: first by its shard's load, then by
+/// the gain.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     shard_load: u64,

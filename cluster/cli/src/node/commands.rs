@@ -48,7 +48,8 @@ pub(super) async fn add(
     let (cluster, entry) = new_node.start(options, new_node.kind(), None).await?;
     let node = entry.node.as_str();
     let members = Members::of_node(&cluster, node)?;
-    // This is checked before the node joins, because it may become a voter of the directory at once.
+    // This is checked before the node joins, because it may become a voter of the directory at
+    // once.
     if !is_standby && let Err(error) = plan_arrival(&members, node, zones).await {
         if new_node.is_local() {
             stop_local(options, node).await?;
@@ -229,7 +230,8 @@ pub(super) async fn replace(
         replace_in_place(&members, node, &entry, zones).await?;
     } else {
         join_directory(&members, &entry, &mut Progress::default()).await?;
-        // The zone of a node is known only once it runs. If that breaks the rule, the node stays a standby.
+        // The zone of a node is known only once it runs. If that breaks the rule, the node stays a
+        // standby.
         check_departure(&members, node, Some(&entry.node), zones).await?;
         leave_all_shards(&members, node, Some(&entry.node)).await?;
     }
@@ -240,8 +242,8 @@ pub(super) async fn replace(
     Ok(true)
 }
 
-/// Replaces a node whose host has come back with an empty disk. Two members never have one address, so
-/// the old one leaves all shards before the new one joins any.
+/// Replaces a node whose host has come back with an empty disk. Two members never have one address,
+/// so the old one leaves all shards before the new one joins any.
 async fn replace_in_place(
     members: &Members<'_>,
     node: &str,

@@ -181,8 +181,8 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Waits until a node has applied the entries of a shard that were committed a moment ago. Fails if
-    /// the node is down for longer than a restart takes.
+    /// Waits until a node has applied the entries of a shard that were committed a moment ago.
+    /// Fails if the node is down for longer than a restart takes.
     pub(super) async fn wait_for_catch_up(
         &self,
         shard: u32,
@@ -214,7 +214,8 @@ impl<'a> Members<'a> {
             let replica =
                 node_view.and_then(|view| plan::replica(view.reply.as_ref().ok()?, shard));
             let applied = replica.map_or(0, |replica| replica.applied_index);
-            // A busy shard keeps committing, so it is enough to reach the index of the previous poll.
+            // A busy shard keeps committing, so it is enough to reach the index of the previous
+            // poll.
             if committed > 0 {
                 if applied >= committed.min(committed_before) {
                     return Ok(());

@@ -84,8 +84,8 @@ pub(crate) enum NodeCommand {
         #[command(flatten)]
         confirmation: Confirmation,
     },
-    /// Move all leaders away from a node. Until `node undrain`, even after a restart, it leads a shard
-    /// only while no other node can.
+    /// Move all leaders away from a node. Until `node undrain`, even after a restart, it leads a
+    /// shard only while no other node can.
     #[command(after_help = "Example: tercet node drain queue2")]
     Drain {
         /// Host of the node. For a payment node, add its port, as in queue2:7401.

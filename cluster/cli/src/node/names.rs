@@ -26,8 +26,8 @@ pub(super) fn resolve_all(nodes: &[NodeEntry], given: &[String]) -> Result<Vec<S
     given.iter().map(|given| resolve_among(nodes, given)).collect()
 }
 
-/// As [`resolve_among`], for both servers. A host alone never stands for a payment node. Otherwise a repeated
-/// `node remove HOST` would remove the payment node of that host, after its queue node.
+/// As [`resolve_among`], for both servers. A host alone never stands for a payment node. Otherwise
+/// a repeated `node remove HOST` would remove the payment node of that host, after its queue node.
 pub(super) fn resolve(cluster: &ClusterFile, given: &str) -> Result<String, Error> {
     let is_of_app = cluster.app.iter().any(|node| node.grpc == given);
     resolve_among(if is_of_app { &cluster.app } else { &cluster.queue }, given)

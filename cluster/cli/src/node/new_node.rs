@@ -32,8 +32,8 @@ impl NewNode {
         self.address.is_none()
     }
 
-    /// Starts the node if the cluster is local, in the zone of its `predecessor`. Returns all nodes of the
-    /// cluster including the new one, and the entry of the new one.
+    /// Starts the node if the cluster is local, in the zone of its `predecessor`. Returns all nodes
+    /// of the cluster including the new one, and the entry of the new one.
     pub(super) async fn start(
         &self,
         options: &CommonOptions,

@@ -170,8 +170,8 @@ pub(super) async fn spread_directory(members: &Members<'_>) -> Result<(), Error>
     spread_directory_over_sets(members).await
 }
 
-/// Changes the voters of the payment server's directory, so that users can sign up while the machines
-/// of one set are down.
+/// Changes the voters of the payment server's directory, so that users can sign up while the
+/// machines of one set are down.
 pub(super) async fn spread_directory_over_sets(members: &Members<'_>) -> Result<(), Error> {
     let sets = placement(&members.statuses().await);
     if sets.shards_per_unit() == 1 {
@@ -203,7 +203,8 @@ async fn change_directory_voters(
 /// The rule that no change of the nodes gives a zone a majority of a shard's voters.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct ZoneRule {
-    /// Go on although one zone would get a majority of a shard, which then stops when that zone fails.
+    /// Go on although one zone would get a majority of a shard, which then stops when that zone
+    /// fails.
     #[arg(long)]
     force: bool,
 }

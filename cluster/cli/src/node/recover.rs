@@ -1,5 +1,5 @@
-//! `tercet recover`: gives up nodes that are lost for good, and continues each shard that has lost its majority
-//! from its best survivor. The other shards serve meanwhile.
+//! `tercet recover`: gives up nodes that are lost for good, and continues each shard that has lost
+//! its majority from its best survivor. The other shards serve meanwhile.
 //!
 //! ```text
 //!  plan ─> confirm ─> every node gives up the lost ones ─> recover ─> add replicas ─> remove the lost nodes
@@ -32,7 +32,8 @@ use crate::units::format_time_ms;
 /// Options of `tercet recover`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RecoverOptions {
-    /// The nodes whose data is lost for good, by their hosts or numbers: queue nodes, or app nodes. They can never return.
+    /// The nodes whose data is lost for good, by their hosts or numbers: queue nodes, or app nodes.
+    /// They can never return.
     #[arg(long, value_name = "NODES", value_delimiter = ',', required = true)]
     lost: Vec<String>,
     /// Start a queue shard without any survivor again, empty. Its queues and topics are lost.
@@ -148,8 +149,8 @@ fn check_names(
     Ok(())
 }
 
-/// The statuses of the nodes that are not lost. Fails unless exactly these respond, because a node that is
-/// only down may have the most recent log.
+/// The statuses of the nodes that are not lost. Fails unless exactly these respond, because a node
+/// that is only down may have the most recent log.
 fn survivors<'a>(
     views: &'a [NodeView],
     lost: &BTreeSet<String>,
@@ -241,7 +242,8 @@ fn describe(kind: NodeKind, ShardLoss { shard, survivor }: &ShardLoss) -> String
     )
 }
 
-/// A line for each queue and topic of the shards without a survivor. The directory still knows them.
+/// A line for each queue and topic of the shards without a survivor. The directory still knows
+/// them.
 async fn describe_lost_names(options: &CommonOptions, losses: &[ShardLoss]) -> Vec<String> {
     let dead = losses.iter().filter(|loss| loss.survivor.is_none());
     let dead: BTreeSet<u32> = dead.map(|loss| loss.shard).collect();
@@ -317,7 +319,8 @@ async fn give_up(
     Ok(())
 }
 
-/// Continues a shard from its survivor. Without one, the node with the fewest replicas starts it empty.
+/// Continues a shard from its survivor. Without one, the node with the fewest replicas starts it
+/// empty.
 async fn recover_shard(
     members: &Members<'_>,
     statuses: &[&StatusReply],

@@ -54,8 +54,8 @@ pub async fn add_unit(
     Ok(NewUnit { number: placement.unit_of(first), nodes })
 }
 
-/// Moves all shards of a unit to `nodes`. The first of them becomes their leader. Fails if the unit is unknown,
-/// if `nodes` are no valid members, or if one of them goes down.
+/// Moves all shards of a unit to `nodes`. The first of them becomes their leader. Fails if the unit
+/// is unknown, if `nodes` are no valid members, or if one of them goes down.
 pub async fn move_unit(
     cluster: &ClusterFile,
     kind: NodeKind,
@@ -89,7 +89,8 @@ pub async fn move_unit(
     };
     let moved = moved.await;
 
-    // If a new member has gone down, a step may have failed for that reason, or the unit may lack a replica.
+    // If a new member has gone down, a step may have failed for that reason, or the unit may lack a
+    // replica.
     let responding = responding_nodes(&members.statuses().await);
     if let Some(node) = voters.difference(&responding).next() {
         let step = moved.err().map(|error| format!(" ({error})")).unwrap_or_default();
@@ -105,7 +106,8 @@ pub async fn move_unit(
     Ok(())
 }
 
-/// The members of all shards but the directory. A shard without a leader has none. Fails if no node responds.
+/// The members of all shards but the directory. A shard without a leader has none. Fails if no node
+/// responds.
 pub async fn list_units(cluster: &ClusterFile, kind: NodeKind) -> Result<Placement, Error> {
     let views = Members::of_kind(cluster, kind).statuses().await;
     let mut placement = placement(&views);

@@ -77,8 +77,8 @@ pub(crate) struct AttributeOptions {
     metadata: Vec<(String, String)>,
 }
 
-/// One option for each of [`ATTRIBUTES`], or only for those that can be overridden, and the attributes
-/// that they have set.
+/// One option for each of [`ATTRIBUTES`], or only for those that can be overridden, and the
+/// attributes that they have set.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SingleValueOptions<const ONLY_OVERRIDES: bool> {
     given: Box<QueueAttributes>,

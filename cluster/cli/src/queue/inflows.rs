@@ -29,8 +29,8 @@ pub(super) async fn list(options: &CommonOptions, queue: &str) -> Result<(), Err
     Ok(())
 }
 
-/// What the deletion of a queue does to others, or `None` if nothing leads into it. Its own schedules
-/// are deleted with it.
+/// What the deletion of a queue does to others, or `None` if nothing leads into it. Its own
+/// schedules are deleted with it.
 pub(super) async fn deletion_warning(options: &CommonOptions, queue: &str) -> Option<String> {
     let request = ListFlowsRequest { queue: queue.to_owned(), ..ListFlowsRequest::default() };
     let channel = options.cluster.queue_channel().await.ok()?;

@@ -25,7 +25,8 @@ pub(super) fn with_counts(record: Record, queue: Option<&GetQueueReply>) -> Reco
         .with_text("oldest_ms", oldest_ms, oldest_ms.map_or("-".to_owned(), format_duration_ms))
 }
 
-/// Adds the accounting of a queue or a subscription: what came in = what is stored + what left, by reason.
+/// Adds the accounting of a queue or a subscription: what came in = what is stored + what left, by
+/// reason.
 pub(crate) fn with_books(record: Record, counters: &QueueCounters) -> Record {
     let mut terms = vec![format!("{} stored", counters.stored())];
     for (reason, count) in counters.left() {

@@ -44,7 +44,8 @@ impl Bodies {
         Ok(())
     }
 
-    /// Passes all bodies to `send`, as many at a time as fit into a call, and returns the ids of the messages.
+    /// Passes all bodies to `send`, as many at a time as fit into a call, and returns the ids of
+    /// the messages.
     pub(crate) async fn send<F>(self, send: impl Fn(Vec<Bytes>) -> F) -> Result<Vec<String>, Error>
     where
         F: Future<Output = Result<Vec<String>, Error>>,
@@ -150,8 +151,8 @@ pub(crate) struct SendOptions {
     /// Priority, 0 to 9; higher ones are delivered first [default: 4].
     #[arg(long)]
     priority: Option<u32>,
-    /// MessageGroupId, as in SQS. A FIFO queue delivers a group in order; a standard queue serves the groups, its
-    /// tenants, in turn.
+    /// MessageGroupId, as in SQS. A FIFO queue delivers a group in order; a standard queue serves
+    /// the groups, its tenants, in turn.
     #[arg(long, default_value = "", hide_default_value = true)]
     group: String,
     /// Deduplication id of a single message. The queue keeps one message with it per deduplication

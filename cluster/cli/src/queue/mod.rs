@@ -54,9 +54,9 @@ pub(crate) enum QueueCommand {
         /// Only queues with this text in their names.
         #[arg(default_value = "", hide_default_value = true)]
         search: String,
-        /// Show the bytes of their messages instead, the largest queue first. A "~" marks an estimate.
-        /// Messages that wait for a subscriber are listed as TOPIC/SUBSCRIPTION. A published body counts
-        /// for each queue, although a shard stores it once.
+        /// Show the bytes of their messages instead, the largest queue first. A "~" marks an
+        /// estimate. Messages that wait for a subscriber are listed as TOPIC/SUBSCRIPTION. A
+        /// published body counts for each queue, although a shard stores it once.
         #[arg(long)]
         size: bool,
     },
@@ -66,14 +66,15 @@ pub(crate) enum QueueCommand {
         /// Name of the queue.
         queue: String,
     },
-    /// Show where the messages of a queue have gone, why the others wait, its blocked message groups, its consumers and its
-    /// busiest tenants.
+    /// Show where the messages of a queue have gone, why the others wait, its blocked message
+    /// groups, its consumers and its busiest tenants.
     #[command(after_help = "Example: tercet queue inspect orders")]
     Inspect {
         /// Name of the queue.
         queue: String,
     },
-    /// Change attributes of a queue. The others keep their values. It asks if that would delete messages.
+    /// Change attributes of a queue. The others keep their values. It asks if that would delete
+    /// messages.
     #[command(after_help = "Examples:
   tercet queue update orders --visibility-timeout 2m --no-trace
   tercet queue update orders --max-rate 10/s --tenant-max-in-flight 5 --backoff 1s..10m
@@ -86,8 +87,8 @@ pub(crate) enum QueueCommand {
         #[command(flatten)]
         confirmation: Confirmation,
     },
-    /// Change limits during an incident, or list such overrides. An override takes precedence over the
-    /// queue's own setting, and a deployment does not undo it.
+    /// Change limits during an incident, or list such overrides. An override takes precedence over
+    /// the queue's own setting, and a deployment does not undo it.
     #[command(after_help = "Examples:
   tercet queue override orders --max-rate 1/s --for 2h
   tercet queue override orders --retention 8d
@@ -95,8 +96,8 @@ pub(crate) enum QueueCommand {
   tercet queue override orders --remove max-rate
   tercet queue override orders --clear")]
     Override(OverrideOptions),
-    /// Stop the deliveries of a queue or a tenant. Sends go on, and so does the retention. A deployment
-    /// does not undo it.
+    /// Stop the deliveries of a queue or a tenant. Sends go on, and so does the retention. A
+    /// deployment does not undo it.
     #[command(after_help = "Example: tercet queue pause orders --group acme --for 1h")]
     Pause {
         #[command(flatten)]
@@ -121,8 +122,8 @@ pub(crate) enum QueueCommand {
   tercet queue send orders urgent --group acme --attribute tercet.priority=9
   tercet queue send orders --lines --file orders.jsonl")]
     Send(SendOptions),
-    /// Receive messages. Without --ack they return to the queue after the visibility timeout. Exits with 1
-    /// if none was received.
+    /// Receive messages. Without --ack they return to the queue after the visibility timeout. Exits
+    /// with 1 if none was received.
     #[command(after_help = "Examples:
   tercet queue receive orders --ack
   tercet queue receive orders -n 10 --wait 20s -o json")]
@@ -162,14 +163,15 @@ pub(crate) enum QueueCommand {
         #[arg(long, value_name = "TIME", value_parser = units::time_ms, allow_hyphen_values = true)]
         to: u64,
     },
-    /// List the subscriptions, dead-letter policies and redrives that lead into a queue, and who made them.
+    /// List the subscriptions, dead-letter policies and redrives that lead into a queue, and who
+    /// made them.
     #[command(after_help = "Example: tercet queue inflows orders")]
     Inflows {
         /// Name of the queue.
         queue: String,
     },
-    /// End a subscription, a dead-letter policy or a redrive that leads into your queue, also that of another
-    /// team. It counts the messages that this would delete at the source, and asks.
+    /// End a subscription, a dead-letter policy or a redrive that leads into your queue, also that
+    /// of another team. It counts the messages that this would delete at the source, and asks.
     #[command(after_help = "Example: tercet queue cut orders events/orders")]
     Cut {
         /// Name of the queue.

@@ -1,5 +1,5 @@
-//! `tercet queue override`, `pause` and `resume`: what an operator does to a queue during an incident. A
-//! deployment that declares the queue's attributes again does not undo it.
+//! `tercet queue override`, `pause` and `resume`: what an operator does to a queue during an
+//! incident. A deployment that declares the queue's attributes again does not undo it.
 
 use serde_json::Value;
 use tercet_client::{Client, Override, QueueAttributes, SetQueueAttributesRequest};

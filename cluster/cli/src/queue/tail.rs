@@ -1,7 +1,7 @@
 //! `tercet queue tail`: shows the traffic of a queue, without receiving anything.
 //!
-//! It has two sources. A search finds the messages that wait. A message that a consumer takes at once
-//! is gone before any search, so with `--follow` the leader reports each delivery too.
+//! It has two sources. A search finds the messages that wait. A message that a consumer takes at
+//! once is gone before any search, so with `--follow` the leader reports each delivery too.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -28,8 +28,8 @@ pub(crate) struct TailOptions {
     #[arg(long, default_value = "-10m", value_name = "TIME", allow_hyphen_values = true)]
     #[arg(value_parser = units::time_ms)]
     since: u64,
-    /// Keep printing each message that waits, and each one that a consumer receives. If deliveries are
-    /// missed, a warning says so.
+    /// Keep printing each message that waits, and each one that a consumer receives. If deliveries
+    /// are missed, a warning says so.
     #[arg(short, long)]
     follow: bool,
 }
@@ -73,11 +73,12 @@ struct Tail<'a> {
 }
 
 impl Tail<'_> {
-    /// Prints the visible and in-flight messages in the order of their arrival. With `--follow`, keeps
-    /// searching from the time of the newest one.
+    /// Prints the visible and in-flight messages in the order of their arrival. With `--follow`,
+    /// keeps searching from the time of the newest one.
     async fn print_waiting(&self, options: &TailOptions) -> Result<(), Error> {
         let mut since = options.since;
-        // Ids of the printed messages that the next search finds again, with the time of their arrival.
+        // Ids of the printed messages that the next search finds again, with the time of their
+        // arrival.
         let mut printed: BTreeMap<u64, u64> = BTreeMap::new();
         let mut states = &[StateOption::Visible, StateOption::InFlight][..];
 

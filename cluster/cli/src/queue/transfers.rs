@@ -182,8 +182,9 @@ fn describe_progress(queue: &str, job: &GetRedriveReply) -> String {
     }
 }
 
-/// People often name the queue whose messages have failed, and not its dead-letter queue. The settings do not show
-/// that mistake, only the scan does: dead letters may also come from a subscription, or from a former policy.
+/// People often name the queue whose messages have failed, and not its dead-letter queue. The
+/// settings do not show that mistake, only the scan does: dead letters may also come from a
+/// subscription, or from a former policy.
 async fn warn_if_nothing_matches(client: &Client, queue: &str) -> Result<(), Error> {
     let until = Instant::now() + FIRST_MATCH_WAIT;
     loop {

@@ -48,7 +48,8 @@ pub(super) async fn connect(options: &ClusterOptions) -> Result<Client, Error> {
     }
     let address = find_grpc_address(url, certs.as_slice()).await.map_err(Error::call(&endpoint))?;
 
-    // An SQS request is only signed, but a gRPC call contains the secret. A test server in a container needs none.
+    // An SQS request is only signed, but a gRPC call contains the secret. A test server in a
+    // container needs none.
     let mut credentials = None;
     if certs.is_some() || is_loopback_address(&address) {
         credentials =

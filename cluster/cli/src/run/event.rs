@@ -1,7 +1,7 @@
 //! The event that a handler gets, and what its response means.
 //!
-//! Source: "Using Lambda with Amazon SQS" and "Handling errors for an SQS event source in Lambda" in the
-//! Lambda Developer Guide.
+//! Source: "Using Lambda with Amazon SQS" and "Handling errors for an SQS event source in Lambda"
+//! in the Lambda Developer Guide.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,7 +57,8 @@ pub(super) fn reported_failures(
 ) -> Result<BTreeSet<usize>, HandlerError> {
     let response: Value = match serde_json::from_slice(response) {
         Ok(response) => response,
-        // Plain text, such as "OK", is a success. Anything else may have been meant to name failures.
+        // Plain text, such as "OK", is a success. Anything else may have been meant to name
+        // failures.
         Err(_) if str::from_utf8(response).is_ok_and(|text| !text.contains('{')) => Value::Null,
         Err(error) => return Err(HandlerError::ResponseNotJson(error)),
     };
@@ -75,8 +76,8 @@ pub(super) fn reported_failures(
     failures.collect()
 }
 
-/// The receipts of the messages to delete. One that follows a failed message of its group is not deleted, so
-/// that the group stays in order.
+/// The receipts of the messages to delete. One that follows a failed message of its group is not
+/// deleted, so that the group stays in order.
 pub(super) fn succeeded<'a>(messages: &'a [Message], failures: &BTreeSet<usize>) -> Vec<&'a str> {
     let mut failed_groups = BTreeSet::new();
     let mut receipts = Vec::new();

@@ -59,8 +59,8 @@ impl Handler {
         event: Bytes,
         limit: Duration,
     ) -> Result<Bytes, HandlerError> {
-        // The process may have ended while the worker was waiting for messages. Their leases already run,
-        // so its start counts towards the limit.
+        // The process may have ended while the worker was waiting for messages. Their leases
+        // already run, so its start counts towards the limit.
         let began = Instant::now();
         let Ok(prepared) = timeout(limit, self.prepare()).await else {
             return Err(HandlerError::TimedOut(limit));
@@ -98,8 +98,8 @@ impl Handler {
     }
 }
 
-/// Lambda's Invoke reports an exception with the status 200 and a header. The emulator in AWS's container
-/// images omits the header, and reports a timeout as plain text.
+/// Lambda's Invoke reports an exception with the status 200 and a header. The emulator in AWS's
+/// container images omits the header, and reports a timeout as plain text.
 fn outcome_of(response: Response<Bytes>) -> Result<Bytes, HandlerError> {
     let (head, body) = response.into_parts();
     if !head.status.is_success() {

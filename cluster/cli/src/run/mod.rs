@@ -1,4 +1,5 @@
-//! `tercet run`: feeds the messages of a queue to an AWS Lambda handler, as an event source mapping does.
+//! `tercet run`: feeds the messages of a queue to an AWS Lambda handler, as an event source mapping
+//! does.
 //!
 //! ```text
 //!  queue ──receive──> worker ──event──> process ── Lambda's Runtime API ──> your handler
@@ -38,8 +39,8 @@ use crate::output::note;
 use crate::target::CommonOptions;
 use crate::units::{self, UnitError};
 
-/// A signal to a process group also reaches wrappers such as npx, which pass it on. So signals within
-/// this time of the first count as that one.
+/// A signal to a process group also reaches wrappers such as npx, which pass it on. So signals
+/// within this time of the first count as that one.
 const SIGNAL_ECHO_TIME: Duration = Duration::from_secs(1);
 /// How often the settings of the queue are read again.
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(10);
@@ -63,14 +64,15 @@ pub(crate) struct RunOptions {
     /// Messages stay invisible for at least this long, also those that fail sooner.
     #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = parse_timeout)]
     timeout: Duration,
-    /// Post each event to this URL instead of running a command. A 2xx response is a success, unless it
-    /// reports an error as Lambda does.
+    /// Post each event to this URL instead of running a command. A 2xx response is a success,
+    /// unless it reports an error as Lambda does.
     #[arg(long, value_parser = parse_url)]
     url: Option<Uri>,
     /// A header of these requests. Repeatable.
     #[arg(long = "header", requires = "url", conflicts_with = "command", value_name = "NAME: VALUE", value_parser = parse_header)]
     headers: Vec<(HeaderName, HeaderValue)>,
-    /// Trust the certificate authorities in this PEM file for --url, beside the system's. Repeatable.
+    /// Trust the certificate authorities in this PEM file for --url, beside the system's.
+    /// Repeatable.
     #[arg(long, requires = "url", conflicts_with = "command", value_name = "FILE")]
     url_ca: Vec<PathBuf>,
     /// A Lambda runtime and its arguments, such as: python -m awslambdaric app.handler
@@ -94,8 +96,8 @@ fn parse_timeout(text: &str) -> Result<Duration, UnitError> {
     Ok(timeout)
 }
 
-/// Runs until SIGINT or SIGTERM, and then finishes the events that have begun. A second signal ends it
-/// at once.
+/// Runs until SIGINT or SIGTERM, and then finishes the events that have begun. A second signal ends
+/// it at once.
 pub(crate) async fn run(options: &CommonOptions, run: RunOptions) -> Result<bool, Error> {
     let RunOptions { queue, batch_size, batch_window, concurrency, timeout, .. } = run;
     let target = run.url.map(|url| HttpTarget::new(url, run.headers, &run.url_ca));

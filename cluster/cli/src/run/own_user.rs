@@ -8,7 +8,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::output::note;
 
-/// Linux lists the sockets of all users there. Java reaches an IPv4 address through a socket of IPv6.
+/// Linux lists the sockets of all users there. Java reaches an IPv4 address through a socket of
+/// IPv6.
 const SOCKET_TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 /// A table is read in pieces, so a line can be missed while other sockets close.
 const LOOKUPS: usize = 3;

@@ -1,7 +1,7 @@
 //! The loop that collects a batch, gives it to a handler, and deletes what has succeeded.
 //!
-//! Like Lambda, it does not touch the failed messages. So a visibility timeout that the handler has set stays in
-//! effect.
+//! Like Lambda, it does not touch the failed messages. So a visibility timeout that the handler has
+//! set stays in effect.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -55,8 +55,8 @@ impl Worker {
         Self { mapping, handler, stopping, pauses: Backoff::new(FIRST_PAUSE, MAX_PAUSE) }
     }
 
-    /// Runs until it is stopped. Errors: the process has never started, or the queue refuses receives
-    /// for good.
+    /// Runs until it is stopped. Errors: the process has never started, or the queue refuses
+    /// receives for good.
     pub(super) async fn run(mut self) -> Result<(), Error> {
         let result = self.handle_batches().await;
         self.handler.stop().await;
@@ -110,7 +110,8 @@ impl Worker {
         let end = Instant::now() + self.mapping.batch_window;
         while !batch.is_empty() && self.has_room(&batch) && !*self.stopping.borrow() {
             let wait = end.saturating_duration_since(Instant::now());
-            // The leases of the first messages already run, so the batch must not wait much beyond its window.
+            // The leases of the first messages already run, so the batch must not wait much beyond
+            // its window.
             if (wait.is_zero() && !may_have_more) || end.elapsed() > LEASE_MARGIN / 2 {
                 break;
             }

@@ -1,5 +1,5 @@
-//! Tests of the outbox and the inbox. Records between shards arrive once and in order. The incarnation of
-//! a source rises when it is recovered, and the target then skips records of older
+//! Tests of the outbox and the inbox. Records between shards arrive once and in order. The
+//! incarnation of a source rises when it is recovered, and the target then skips records of older
 //! incarnations.
 
 use bytes::Bytes;

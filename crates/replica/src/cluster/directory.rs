@@ -84,8 +84,8 @@ impl RaftNode {
         self.shards.topology()
     }
 
-    /// The number of shards without the directory. It may lag, and is 0 until the cluster has formed
-    /// and this node has joined it.
+    /// The number of shards without the directory. It may lag, and is 0 until the cluster has
+    /// formed and this node has joined it.
     #[must_use]
     pub fn shard_count(&self) -> u32 {
         self.topology().shard_count()
@@ -102,8 +102,8 @@ impl RaftNode {
     }
 
     /// Adds a unit that begins with the shard `first`. The first of `members` is its preferred
-    /// leader. Any node can do this, and a repeated call changes nothing. Fails with `Invalid` if the request
-    /// is refused, and with `Unknown` if the directory cannot be reached.
+    /// leader. Any node can do this, and a repeated call changes nothing. Fails with `Invalid` if
+    /// the request is refused, and with `Unknown` if the directory cannot be reached.
     pub async fn add_shards(&self, first: ShardId, members: &[u64]) -> Result<(), MemberError> {
         let directory = self.shards.find(ShardId::DIRECTORY).map_err(unknown_outcome)?;
 

@@ -35,8 +35,8 @@ pub type Replicas<M> = watch::Receiver<BTreeMap<ShardId, RaftGroup<M>>>;
 
 impl RaftNode {
     /// Keeps this node's replicas of the shards that `is_of_machine` selects. Call it after
-    /// [`Self::open_directory`]. It returns when the stored replicas are open, and does not wait for
-    /// the cluster to form.
+    /// [`Self::open_directory`]. It returns when the stored replicas are open, and does not wait
+    /// for the cluster to form.
     ///
     /// # Errors
     /// Fails as [`Self::add_shard`] does if one of the stored replicas does not open.

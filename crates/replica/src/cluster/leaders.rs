@@ -96,8 +96,8 @@ impl Shards {
         Arc::clone(self.remote.write().entry(id).or_default())
     }
 
-    /// Whether this node reaches the leader of a shard in which it does not vote. The result is that
-    /// of the last lookup; the next one runs in the background.
+    /// Whether this node reaches the leader of a shard in which it does not vote. The result is
+    /// that of the last lookup; the next one runs in the background.
     pub(super) fn reaches_leader(self: &Arc<Self>, id: ShardId) -> bool {
         let remote = self.remote(id);
         let mut state = remote.state.lock();
@@ -366,9 +366,9 @@ impl ProposalTarget for AnyShard<'_> {
 }
 
 impl RaftNode {
-    /// Runs a request at the leader of any shard, which may be this node. It finds the leader, gives
-    /// an attempt up when the leader changes, and retries while that is safe and `retries` has time
-    /// left. See also [`Retries::is_in_doubt`].
+    /// Runs a request at the leader of any shard, which may be this node. It finds the leader,
+    /// gives an attempt up when the leader changes, and retries while that is safe and `retries`
+    /// has time left. See also [`Retries::is_in_doubt`].
     ///
     /// Errors: that of the last attempt. If `retries` is then in doubt, the request may have been
     /// applied, whatever the error says.

@@ -1,4 +1,5 @@
-//! A node's view of its cluster: which shards exist, which of them it hosts, and who leads the others.
+//! A node's view of its cluster: which shards exist, which of them it hosts, and who leads the
+//! others.
 //!
 //! ```text
 //!  directory   shard 0, on every node, lists the shards with their first members, and the zones

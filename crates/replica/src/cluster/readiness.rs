@@ -87,8 +87,8 @@ impl RaftNode {
         reasons
     }
 
-    /// Whether this node can serve all shards of some unit; a call may need all of them. Other nodes are asked
-    /// only if this node can serve no unit in which it votes.
+    /// Whether this node can serve all shards of some unit; a call may need all of them. Other
+    /// nodes are asked only if this node can serve no unit in which it votes.
     fn can_serve_any_unit(&self, statuses: &[ShardStatus], lookups: Lookups) -> bool {
         let own: BTreeMap<ShardId, bool> = statuses
             .iter()
@@ -103,7 +103,8 @@ impl RaftNode {
         }
 
         units.any(|unit| {
-            // The loop does not end early. Each shard is looked up, so that the next check has all results.
+            // The loop does not end early. Each shard is looked up, so that the next check has all
+            // results.
             let mut can_serve_all = true;
             for shard in unit {
                 can_serve_all &= match own.get(shard) {

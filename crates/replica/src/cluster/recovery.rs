@@ -107,8 +107,8 @@ impl RaftNode {
         self.drain(false).await.map_err(|error| MemberError::Unknown(error.to_string()))
     }
 
-    /// The members that have deleted their replicas, because they were removed while this replica was
-    /// away. A member that does not answer may still vote, so it is not among them.
+    /// The members that have deleted their replicas, because they were removed while this replica
+    /// was away. A member that does not answer may still vote, so it is not among them.
     async fn former_members(
         &self,
         replica: &dyn ShardControl,
@@ -157,7 +157,8 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Makes the hosting task open the shard, as if a leader had sent entries for it, and waits for that.
+    /// Makes the hosting task open the shard, as if a leader had sent entries for it, and waits for
+    /// that.
     async fn open_empty(&self, id: ShardId) -> Result<Arc<dyn ShardControl>, MemberError> {
         let opened = async {
             loop {
@@ -182,7 +183,8 @@ impl RaftNode {
         self.propose_system(id, SystemCommand::Unlock {}).await
     }
 
-    /// Activates a restored shard; users know this as `tercet cluster release`. Any node can do this.
+    /// Activates a restored shard; users know this as `tercet cluster release`. Any node can do
+    /// this.
     ///
     /// # Errors
     /// After `Unknown` the shard may have been activated. The call can be repeated.

@@ -31,8 +31,8 @@ pub struct AcceptedTime {
 
 impl RaftNode {
     /// Makes the time of a majority of the system clocks the cluster time, even if it is earlier.
-    /// Each shard follows within seconds, and resumes expiry if that was suspended. A node that is down follows
-    /// when it returns.
+    /// Each shard follows within seconds, and resumes expiry if that was suspended. A node that is
+    /// down follows when it returns.
     ///
     /// Fails, and changes nothing, unless a majority of the nodes answers and agrees on the time.
     pub async fn accept_time(&self) -> Result<AcceptedTime, ClocksDisagree> {

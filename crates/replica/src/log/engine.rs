@@ -127,8 +127,9 @@ pub(crate) trait LogEngine: Send + Sync + 'static {
     /// Stops before a damaged record, and fails if that is the first one.
     fn read(&self, shard: ShardId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>>;
 
-    /// Reads a message body. The caller must verify its checksum. Returns `None` if the log does not have
-    /// the entry. Fails with `WouldBlock` if that needs the disk, and the thread must not wait for it.
+    /// Reads a message body. The caller must verify its checksum. Returns `None` if the log does
+    /// not have the entry. Fails with `WouldBlock` if that needs the disk, and the thread must not
+    /// wait for it.
     fn read_slice(
         &self,
         shard: ShardId,

@@ -1,5 +1,5 @@
-//! The calls that the log makes to the file system. Tests and the simulation replace it by a simulated
-//! disk that loses what was not synced.
+//! The calls that the log makes to the file system. Tests and the simulation replace it by a
+//! simulated disk that loses what was not synced.
 //!
 //! The syncs are `#[track_caller]`, so that a test can leave out one of them at a time.
 
@@ -28,7 +28,8 @@ pub(crate) trait FileSystem: Send + Sync {
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Box<dyn OpenFile>>;
 
-    /// Opens a file for reading and writing. It is created if it is missing, and else keeps its content.
+    /// Opens a file for reading and writing. It is created if it is missing, and else keeps its
+    /// content.
     fn open_or_create(&self, path: &Path) -> io::Result<Box<dyn OpenFile>>;
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;

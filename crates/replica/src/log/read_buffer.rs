@@ -1,9 +1,10 @@
 //! Reads the log ahead of the consumers of a backlog.
 //!
-//! When a long queue is consumed, its bodies are read about in the order in which they were written. So when
-//! two requested bodies lie close together, their whole block of the log is read, and serves the next ones.
-//! Once two consecutive blocks have had a few hits, the following ones are loaded in the background. The
-//! consumers then find each body in memory, and no receive blocks a thread on the disk.
+//! When a long queue is consumed, its bodies are read about in the order in which they were
+//! written. So when two requested bodies lie close together, their whole block of the log is read,
+//! and serves the next ones. Once two consecutive blocks have had a few hits, the following ones
+//! are loaded in the background. The consumers then find each body in memory, and no receive blocks
+//! a thread on the disk.
 //!
 //! ```text
 //!  on disk   … | body 7 | body 8 | body 9 | … | body 130 | … | body 250 | … | body 370 | …
@@ -29,7 +30,8 @@ use crate::limits::{
 use crate::memory_only;
 
 const BLOCK_BYTES: u64 = READ_BLOCK_BYTES as u64;
-/// The following blocks are loaded when one has served this many bodies, and the one before it some.
+/// The following blocks are loaded when one has served this many bodies, and the one before it
+/// some.
 const HITS_BEFORE_READ_AHEAD: u32 = 4;
 /// The number of recent misses that are remembered, to recognize sequential reads.
 const MAX_MISSES: usize = 32;
@@ -58,8 +60,8 @@ struct Blocks {
     is_used: bool,
 }
 
-/// A block that is loaded or being loaded. It overlaps the next one, so that it contains all of each small body
-/// that begins in it.
+/// A block that is loaded or being loaded. It overlaps the next one, so that it contains all of
+/// each small body that begins in it.
 #[derive(Debug, Default)]
 struct Block {
     /// The position of its first byte.
@@ -98,7 +100,8 @@ impl ReadBuffer {
         Self(Arc::new(Mutex::new(Blocks::new(Arc::clone(&budget.read_blocks)))))
     }
 
-    /// Reads a body. Errors: those of the file; `WouldBlock` if this thread must not wait for the disk.
+    /// Reads a body. Errors: those of the file; `WouldBlock` if this thread must not wait for the
+    /// disk.
     pub(super) fn read(&self, body: BodyRange, file: &Arc<impl LogFile>) -> io::Result<Bytes> {
         if let Some(bytes) = self.read_buffered(body, file) {
             return Ok(bytes);
@@ -198,8 +201,9 @@ impl Blocks {
         *self = Self::new(Arc::clone(&self.shared));
     }
 
-    /// Makes room for one more block, by taking a shared one or by evicting the oldest. One shard uses at most
-    /// half of the shared blocks that others leave, so that shards which begin to read later get some too.
+    /// Makes room for one more block, by taking a shared one or by evicting the oldest. One shard
+    /// uses at most half of the shared blocks that others leave, so that shards which begin to read
+    /// later get some too.
     fn make_room(&mut self) {
         let free = self.shared.available_permits();
         if self.permits.len() > free + 1 {
@@ -234,7 +238,8 @@ impl Blocks {
         true
     }
 
-    /// Returns whether the caller should load the block of this body, because a neighbour was missed too.
+    /// Returns whether the caller should load the block of this body, because a neighbour was
+    /// missed too.
     fn reserve_after_miss(&mut self, body: BodyRange) -> bool {
         let max_distance = (body.bytes + MAX_READ_BUFFER_GAP_BYTES) as u64;
         let has_neighbour = self

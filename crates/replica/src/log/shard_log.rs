@@ -142,8 +142,8 @@ impl ShardLog {
         }
     }
 
-    /// Verifies the entries of this shard on the disk. Each step blocks the thread, and returns the indexes of
-    /// the damaged entries that it has found.
+    /// Verifies the entries of this shard on the disk. Each step blocks the thread, and returns the
+    /// indexes of the damaged entries that it has found.
     pub(crate) fn scrub(&self) -> impl Iterator<Item = BTreeSet<u64>> {
         let mut next =
             Some(ScrubPosition { only_shard: Some(self.shard), ..ScrubPosition::default() });
@@ -227,8 +227,8 @@ impl ShardLog {
     }
 
     /// Whether the entries `ids` of the leader with `vote` can be in one log with the committed
-    /// entries of this replica. Raft assumes that they can. After the first conflict it is never true
-    /// again.
+    /// entries of this replica. Raft assumes that they can. After the first conflict it is never
+    /// true again.
     pub(crate) fn agrees_with_leader(
         &self,
         vote: &Vote,

@@ -1,7 +1,7 @@
 //! A file system in memory, on which only synced data is certain to survive a power failure.
 //!
-//! After a power failure, each unsynced sector, each unsynced length and each unsynced name has its old
-//! or its new value, independently of all others. Real file systems keep more order than that.
+//! After a power failure, each unsynced sector, each unsynced length and each unsynced name has its
+//! old or its new value, independently of all others. Real file systems keep more order than that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -139,7 +139,8 @@ impl SimulatedFiles {
         })))
     }
 
-    /// Lets only this many more changes and syncs succeed, as if the process then died. `None` ends that.
+    /// Lets only this many more changes and syncs succeed, as if the process then died. `None` ends
+    /// that.
     pub(super) fn fail_after(&self, steps: Option<usize>) {
         self.0.lock().steps_left = steps;
     }

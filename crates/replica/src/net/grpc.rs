@@ -4,9 +4,9 @@
 //! receiver uses them to detect a node of another cluster ([`crate::cluster_id`]), and one with
 //! a replaced data directory ([`crate::store_id`]).
 //!
-//! On a slow link, pings and probes wait behind a large message, and would end its connection again and
-//! again. So such messages travel on a stream, on which the receiver reports their progress with empty
-//! frames. No ping is sent while those arrive, and `link_monitor` defers its probes.
+//! On a slow link, pings and probes wait behind a large message, and would end its connection again
+//! and again. So such messages travel on a stream, on which the receiver reports their progress
+//! with empty frames. No ping is sent while those arrive, and `link_monitor` defers its probes.
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -82,7 +82,8 @@ pub struct GrpcTransport {
     links: Arc<Links>,
     store_ids: Arc<StoreIds>,
     pub(crate) traffic: Arc<PeerTraffic>,
-    /// Connections run where the node was opened, also if a task of another runtime needs them first.
+    /// Connections run where the node was opened, also if a task of another runtime needs them
+    /// first.
     runtime: Option<Handle>,
 }
 
@@ -288,8 +289,9 @@ impl Transport for GrpcTransport {
     }
 }
 
-/// Whether the host refuses a connection. A timeout does not prove that the process is gone. Neither
-/// does a refusal on a link that is relayed: that of a firewall may be the reason for the relay.
+/// Whether the host refuses a connection. A timeout does not prove that the process is gone.
+/// Neither does a refusal on a link that is relayed: that of a firewall may be the reason for the
+/// relay.
 async fn is_refused(link: &Link) -> bool {
     let connected = connect_directly(link.address.clone(), REFUSAL_TIMEOUT).await;
     link.is_direct()
@@ -406,7 +408,8 @@ impl GrpcHandler {
         peer: PeerIdentity,
         frames: Streaming<Frame>,
     ) -> BoxStream<'static, Bytes> {
-        // A broken connection ends the input as a normal close does. The leader then opens a new stream.
+        // A broken connection ends the input as a normal close does. The leader then opens a new
+        // stream.
         let mut frames = frames.scan((), |(), frame| ready(frame.ok()));
         let Some(Some(first)) = self.router.while_open(frames.next()).await else {
             return stream::empty().boxed();

@@ -1,4 +1,5 @@
-//! The link to one peer: the route that connections to it take, and whether its requests are answered.
+//! The link to one peer: the route that connections to it take, and whether its requests are
+//! answered.
 //!
 //! ```text
 //!  direct    this node ──────────────────> peer
@@ -171,8 +172,8 @@ impl Links {
     }
 
     /// Records that `node` is at `address`. This replaces a link to another node there, whose
-    /// connections expect that node's certificate. But the link of a member is not replaced by one to its
-    /// predecessor (a lower id), which an old configuration may still list.
+    /// connections expect that node's certificate. But the link of a member is not replaced by one
+    /// to its predecessor (a lower id), which an old configuration may still list.
     pub(super) fn register(&self, node: u64, address: &str) {
         let registered = self.by_address.read().get(address).and_then(|link| link.node);
         if let Some(registered) = registered {

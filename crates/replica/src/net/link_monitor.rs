@@ -12,12 +12,12 @@
 //! A probe opens a new connection, and is larger than a jumbo frame in both directions. So it also
 //! fails on a path that drops only large packets, where heartbeats still pass.
 //!
-//! Invariant: a route is given up only for one that has just answered sooner. A peer that is slow on
-//! all routes keeps its connections.
+//! Invariant: a route is given up only for one that has just answered sooner. A peer that is slow
+//! on all routes keeps its connections.
 //!
-//! A change of route discards the part of a message that has arrived. So a slow transfer has a grace period
-//! without probes. The period doubles whenever a change interrupts the transfer, and so each message arrives
-//! in the end.
+//! A change of route discards the part of a message that has arrived. So a slow transfer has a
+//! grace period without probes. The period doubles whenever a change interrupts the transfer, and
+//! so each message arrives in the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -432,9 +432,9 @@ impl Prober {
         None
     }
 
-    /// Whether a node of this cluster answers on a new connection. Connecting through a relay on another
-    /// continent takes longer than a dead peer may stay unnoticed, so it gets that long only once the link has a
-    /// fault.
+    /// Whether a node of this cluster answers on a new connection. Connecting through a relay on
+    /// another continent takes longer than a dead peer may stay unnoticed, so it gets that long
+    /// only once the link has a fault.
     fn probe(&self, route: Route) -> BoxFuture<'static, bool> {
         let is_patient = route != Route::Direct && self.link.fault().is_some();
         let factor = if is_patient { ROUND_TRIPS_TO_CONNECT } else { PROBE_TIMEOUT_FACTOR };

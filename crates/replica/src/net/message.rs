@@ -85,7 +85,8 @@ pub(crate) enum Request {
         level: FeatureLevel,
         request: RequestId,
         urgency: Urgency,
-        /// Whether `command` is a `tercet_machine::SystemCommand`, and not one of the state machine.
+        /// Whether `command` is a `tercet_machine::SystemCommand`, and not one of the state
+        /// machine.
         is_system: bool,
         command: Bytes,
     },

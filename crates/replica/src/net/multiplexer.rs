@@ -23,7 +23,8 @@ use super::transport::TransportError;
 use super::wire::CallFrame;
 use crate::limits::MAX_FORWARDED_CALLS;
 
-/// A burst (the frames of one write) is full at this size. Later calls stay unsent, and can still be forgotten.
+/// A burst (the frames of one write) is full at this size. Later calls stay unsent, and can still
+/// be forgotten.
 const MAX_BURST_BYTES: usize = 256 * 1024;
 
 type Responder = oneshot::Sender<Result<Bytes, TransportError>>;

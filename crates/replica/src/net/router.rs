@@ -316,7 +316,8 @@ impl ShardRouter {
         admitted
     }
 
-    /// Checks the sender's membership, unless the request `is_public`, and its store id and cluster id.
+    /// Checks the sender's membership, unless the request `is_public`, and its store id and cluster
+    /// id.
     fn admit(
         &self,
         sender: Sender,
@@ -351,8 +352,8 @@ impl ShardRouter {
         self.stream_from(Sender::ANONYMOUS, messages).await
     }
 
-    /// Handles a stream of append messages. All must be for the shard of the first. A stream may instead carry
-    /// one request of a snapshot transfer.
+    /// Handles a stream of append messages. All must be for the shard of the first. A stream may
+    /// instead carry one request of a snapshot transfer.
     pub(crate) async fn stream_from(
         self: &Arc<Self>,
         sender: Sender,
@@ -406,8 +407,8 @@ impl ShardRouter {
             .boxed()
     }
 
-    /// Decodes a later message of an append stream. Returns `None` unless it is an append request for `shard`,
-    /// in the name of `peer`, which must still be a member.
+    /// Decodes a later message of an append stream. Returns `None` unless it is an append request
+    /// for `shard`, in the name of `peer`, which must still be a member.
     fn next_append(
         &self,
         peer: PeerIdentity,

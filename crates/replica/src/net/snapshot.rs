@@ -147,8 +147,9 @@ fn streaming_error(error: &TransportError) -> StreamingError<Config> {
     }
 }
 
-/// Sends a snapshot and waits until it is installed. `time_limit` applies to each small request. A chunk gets
-/// the [`Transport::transfer_timeout`], so a receiver whose disk hangs continues where it was.
+/// Sends a snapshot and waits until it is installed. `time_limit` applies to each small request. A
+/// chunk gets the [`Transport::transfer_timeout`], so a receiver whose disk hangs continues where
+/// it was.
 pub(crate) async fn send_snapshot(
     to: &SnapshotRecipient<'_>,
     vote: Vote,

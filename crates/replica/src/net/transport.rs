@@ -97,8 +97,8 @@ pub trait Transport: Send + Sync + 'static {
         requests: BoxStream<'static, VectoredMessage>,
     ) -> BoxFuture<'static, Result<ResponseStream, TransportError>>;
 
-    /// The time limit of a large request, if a small one has `time_limit`. A transport that notices a dead
-    /// connection by itself can allow more.
+    /// The time limit of a large request, if a small one has `time_limit`. A transport that notices
+    /// a dead connection by itself can allow more.
     fn transfer_timeout(&self, time_limit: Duration) -> Duration {
         time_limit
     }
@@ -127,8 +127,8 @@ pub trait Transport: Send + Sync + 'static {
     fn wait_until_gone(&self, address: &str) -> BoxFuture<'static, ()>;
 }
 
-/// Sends a request, and waits at most `time_limit` for the body of its response. A timeout and an error
-/// response are both `Broken`, because the request may have had an effect.
+/// Sends a request, and waits at most `time_limit` for the body of its response. A timeout and an
+/// error response are both `Broken`, because the request may have had an effect.
 pub(crate) async fn call(
     transport: &dyn Transport,
     class: ConnectionClass,

@@ -1,13 +1,14 @@
-//! Makes room for a snapshot that does not fit beside the outdated or damaged copy that it replaces.
+//! Makes room for a snapshot that does not fit beside the outdated or damaged copy that it
+//! replaces.
 //!
 //! ```text
 //!  no room ─> would it fit without the old copy? ─> the other voters verify theirs ─> discard the old one
 //! ```
-//! The replica keeps its vote, its members and the entries that it has not applied. So it goes on voting as
-//! before, and is halted like one with damaged rows (see `halt`).
+//! The replica keeps its vote, its members and the entries that it has not applied. So it goes on
+//! voting as before, and is halted like one with damaged rows (see `halt`).
 //!
-//! Invariant: rows are discarded only after a majority without this replica has verified copies that are
-//! at least as new. A replica that may discard its own copy does not verify it for a peer.
+//! Invariant: rows are discarded only after a majority without this replica has verified copies
+//! that are at least as new. A replica that may discard its own copy does not verify it for a peer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,12 +26,13 @@ use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::net::{ConnectionClass, Request};
 use crate::raft_types::StoredMembership;
 
-/// The timeout for a peer to verify its copy. The time to read the copy at [`MIN_VERIFY_BYTES_PER_S`] is added.
+/// The timeout for a peer to verify its copy. The time to read the copy at
+/// [`MIN_VERIFY_BYTES_PER_S`] is added.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
 const MIN_VERIFY_BYTES_PER_S: u64 = 4 * 1024 * 1024;
 
-/// The bytes that a snapshot may take once this replica's rows are gone, and the log has shrunk to the
-/// bodies of the other shards.
+/// The bytes that a snapshot may take once this replica's rows are gone, and the log has shrunk to
+/// the bodies of the other shards.
 pub(super) fn room_without_rows<M: Machine>(shard: &RaftGroup<M>) -> u64 {
     let rows = &shard.0.state.rows;
     let own = rows.footprint();
@@ -103,7 +105,8 @@ pub(super) async fn verify_other_copies<M: Machine>(
     check_majority(&members, &with_entry(shard, verified, applied).await)
 }
 
-/// Asks a peer to verify its copy. Returns the applied index of that copy, or `None` if the peer fails.
+/// Asks a peer to verify its copy. Returns the applied index of that copy, or `None` if the peer
+/// fails.
 async fn verify_peer_copy<M: Machine>(
     shard: &RaftGroup<M>,
     node: u64,

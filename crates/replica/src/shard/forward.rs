@@ -73,8 +73,8 @@ impl<M: Machine> RaftGroup<M> {
         Ok(answer)
     }
 
-    /// Whether this node knows a leader on another node. If it knows none, a request goes to the local
-    /// replica, which returns the right error.
+    /// Whether this node knows a leader on another node. If it knows none, a request goes to the
+    /// local replica, which returns the right error.
     #[must_use]
     pub fn is_led_elsewhere(&self) -> bool {
         self.leader().is_some_and(|leader| leader.node != self.0.node)

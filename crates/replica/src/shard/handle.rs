@@ -1,5 +1,5 @@
-//! [`RaftGroup`], the handle through which a process proposes commands to a Raft group and reads its
-//! state.
+//! [`RaftGroup`], the handle through which a process proposes commands to a Raft group and reads
+//! its state.
 //!
 //! The state is a state machine `M` in memory and its rows (key-value pairs) in the row store. A
 //! `Host` wraps the state machine, and adds client sessions and the outbox, which carries records
@@ -57,8 +57,8 @@ pub struct Applied<R> {
     pub commit: Commit,
 }
 
-/// The reply to a command from [`RaftGroup::start_proposal`]. If it is dropped before the command is in
-/// a log entry, the command is not applied.
+/// The reply to a command from [`RaftGroup::start_proposal`]. If it is dropped before the command
+/// is in a log entry, the command is not applied.
 pub struct PendingReply(oneshot::Receiver<ProposalResult>);
 
 /// Where a committed command is stored.
@@ -161,7 +161,8 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// Proposes a command on this node, which must lead, and waits until it is applied. After
-    /// [`ProposeError::Unknown`] the command may have been applied; after any other error it was not.
+    /// [`ProposeError::Unknown`] the command may have been applied; after any other error it was
+    /// not.
     pub async fn propose(
         &self,
         request: RequestId,
@@ -171,8 +172,9 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// The first half of [`Self::propose`]: queues a command for the log, behind all earlier ones.
-    /// An error means that the command was not queued. `permit` is held until the command is applied
-    /// or has failed, so that a caller can limit how much of its work is queued ahead of others.
+    /// An error means that the command was not queued. `permit` is held until the command is
+    /// applied or has failed, so that a caller can limit how much of its work is queued ahead of
+    /// others.
     pub fn start_proposal(
         &self,
         request: RequestId,
@@ -234,7 +236,8 @@ impl<M: Machine> RaftGroup<M> {
             return Err(not_applied(READ_ONLY));
         }
 
-        // In the log, such a record would halt the shard. If it is refused, it stays in its source's outbox.
+        // In the log, such a record would halt the shard. If it is refused, it stays in its
+        // source's outbox.
         if let Command::System(command) = command
             && let Err(error) = tercet_machine::decode_records::<M>(command)
         {
@@ -358,8 +361,8 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// A linearizable read on the leader: it sees every write that was acknowledged before the
-    /// call. Fails with `NotLeader` unless a majority confirms this node's leadership, and with `Stopped`
-    /// if the replica is halted or stopping.
+    /// call. Fails with `NotLeader` unless a majority confirms this node's leadership, and with
+    /// `Stopped` if the replica is halted or stopping.
     pub async fn read<T>(&self, read: impl Fn(&View<'_, M>) -> T) -> Result<T, ReadError> {
         self.check_not_halted()?;
 
@@ -423,7 +426,8 @@ impl<M: Machine> RaftGroup<M> {
         self.check_readable()?;
 
         let mut host = self.0.state.read_host();
-        // The snapshot begins with a flush, which must not wait for the previous one under the lock.
+        // The snapshot begins with a flush, which must not wait for the previous one under the
+        // lock.
         while self.0.state.rows.is_flushing() {
             RwLockReadGuard::unlocked(&mut host, || std::thread::sleep(FLUSH_POLL_INTERVAL));
         }

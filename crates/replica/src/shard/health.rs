@@ -1,6 +1,6 @@
-//! The health of a replica. A sick replica *steps down* if a majority of the voters is healthier: it
-//! transfers its leadership, and does not campaign. A drained replica does the same. Both campaign again if
-//! the shard stays without a leader, because the others may have shorter logs.
+//! The health of a replica. A sick replica *steps down* if a majority of the voters is healthier:
+//! it transfers its leadership, and does not campaign. A drained replica does the same. Both
+//! campaign again if the shard stays without a leader, because the others may have shorter logs.
 //!
 //! ```text
 //!  each tick ─> sick, or without a leader? ─> exchange the health with the voters ─> step down?
@@ -11,8 +11,8 @@
 //! The healthier majority can elect a leader and commit without the sick replica. Without such a
 //! majority a new leader would gain nothing, so leaders stay when all disks have the same fault.
 //!
-//! A leader that cannot commit, because no route to a majority works, stops sending heartbeats. They
-//! may still reach some voters, and would keep them from electing another leader.
+//! A leader that cannot commit, because no route to a majority works, stops sending heartbeats.
+//! They may still reach some voters, and would keep them from electing another leader.
 //!
 //! The opposite fault is a majority that hears the leader but cannot reach it, for example behind a
 //! firewall. These followers cannot tell the leader about it. So they ignore its heartbeats and
@@ -52,12 +52,13 @@ const LEADERLESS_FACTOR: u32 = 2;
 /// The part of a [`ShardStatus`] that says whether the replica works.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaHealth {
-    /// Whether the replica has applied all that was committed before its start. `None` until a leader has said
-    /// how much that is.
+    /// Whether the replica has applied all that was committed before its start. `None` until a
+    /// leader has said how much that is.
     pub has_caught_up: Option<bool>,
     /// No majority answers this leader, or this follower hears no leader.
     pub is_cut_off: bool,
-    /// This node leads and commits, or is in contact with the leader. An election does not end that.
+    /// This node leads and commits, or is in contact with the leader. An election does not end
+    /// that.
     pub can_serve: bool,
     /// An entry was committed seconds ago, and this replica has not applied it.
     pub is_behind: bool,
@@ -76,8 +77,8 @@ pub struct ReplicaHealth {
 pub(super) struct HealthState {
     disk: Arc<DiskMonitor>,
     timers: RaftTimers,
-    /// The first read index after the start. A follower's own commit index cannot show that it has caught up,
-    /// because it never exceeds the follower's log.
+    /// The first read index after the start. A follower's own commit index cannot show that it has
+    /// caught up, because it never exceeds the follower's log.
     first_read_index: OnceLock<u64>,
     findings: Mutex<Findings>,
     commit_times: Mutex<CommitTimes>,
@@ -114,8 +115,8 @@ struct LeaderReport {
     received_at: Instant,
 }
 
-/// Measures for how long a condition has lasted without progress. Progress is any change of a number, such
-/// as the applied index.
+/// Measures for how long a condition has lasted without progress. Progress is any change of a
+/// number, such as the applied index.
 #[derive(Clone, Copy, Default)]
 struct Stall {
     progress: u64,
@@ -252,7 +253,8 @@ impl<M: Machine> RaftGroup<M> {
         Err(ShardError::DiskFull(full))
     }
 
-    /// The health of a member's disk, for the check of free space. Of this node's disk only the space counts.
+    /// The health of a member's disk, for the check of free space. Of this node's disk only the
+    /// space counts.
     fn space_health(&self, node: u64, is_full_here: bool) -> DiskHealth {
         if node != self.0.node {
             self.0.health.of_peer(node)
@@ -426,8 +428,8 @@ fn observe_progress(state: &HealthState, status: &ShardStatus, has_working_leade
     findings.apply.observe(applied, is_applying && status.committed > applied);
     findings.commit.observe(applied, is_applying && has_proposals);
 
-    // Leaders can follow each other for ever without committing anything. So after an outage a new leader
-    // counts only once an entry is applied, or its term has lasted.
+    // Leaders can follow each other for ever without committing anything. So after an outage a new
+    // leader counts only once an entry is applied, or its term has lasted.
     findings.term.observe(status.term, true);
     let is_unproven = findings.unserved.since.is_some()
         && applied == findings.served_up_to
@@ -458,8 +460,8 @@ fn majority_cannot_reach_leader<M: Machine>(
     agreeing.count() + 1 >= majority(status)
 }
 
-/// Compares this replica's health, `own`, with that of its peers. If it is too sick or is drained, it stops
-/// campaigning, and transfers its leadership. Otherwise it may campaign again.
+/// Compares this replica's health, `own`, with that of its peers. If it is too sick or is drained,
+/// it stops campaigning, and transfers its leadership. Otherwise it may campaign again.
 async fn step_down_if_needed<M: Machine>(
     shard: &RaftGroup<M>,
     status: &ShardStatus,
@@ -501,7 +503,8 @@ async fn step_down_if_needed<M: Machine>(
         shard.0.leadership.update_elections(&shard.0.raft);
     }
 
-    // When a shared fault ends, the last node to count as slow has no reason to transfer its leadership.
+    // When a shared fault ends, the last node to count as slow has no reason to transfer its
+    // leadership.
     let is_recovering = own == DiskHealth::Slow && state.disk.is_fast();
     if is_too_sick && !is_recovering && shard.is_leader() {
         transfer_to_healthiest(shard, status, &healthier).await;
@@ -513,7 +516,8 @@ async fn step_down_if_needed<M: Machine>(
 
 /// Whether calls for the shard can succeed on this node now.
 fn has_working_leader<M: Machine>(shard: &RaftGroup<M>, status: &ShardStatus) -> bool {
-    // If all disks are slow, the lease lapses between two commits. No other node would serve better then.
+    // If all disks are slow, the lease lapses between two commits. No other node would serve better
+    // then.
     let is_committing = shard.0.health.pessimistic() != DiskHealth::Healthy
         && status.applied > shard.0.health.findings.lock().served_up_to;
 
@@ -532,8 +536,8 @@ fn has_working_leader<M: Machine>(shard: &RaftGroup<M>, status: &ShardStatus) ->
     is_working && !status.health.is_cut_off && status.halted.is_none()
 }
 
-/// Whether the answers of this follower do not reach the leader in time, for another reason than its
-/// own disk.
+/// Whether the answers of this follower do not reach the leader in time, for another reason than
+/// its own disk.
 fn cannot_reach_leader<M: Machine>(shard: &RaftGroup<M>) -> bool {
     let Some(Leader { node, address }) = shard.leader() else { return false };
     if node == shard.0.node {
@@ -548,9 +552,9 @@ fn cannot_reach_leader<M: Machine>(shard: &RaftGroup<M>) -> bool {
         || shard.0.transport.is_link_unstable(&address)
 }
 
-/// Whether the link to a peer is better than the faulty one to the leader. Otherwise the peer would be no
-/// better leader, and the voters would keep replacing each other. A link that is unstable, perhaps from
-/// a fault that has just ended, is still better than one that stays broken.
+/// Whether the link to a peer is better than the faulty one to the leader. Otherwise the peer would
+/// be no better leader, and the voters would keep replacing each other. A link that is unstable,
+/// perhaps from a fault that has just ended, is still better than one that stays broken.
 fn is_better_linked<M: Machine>(shard: &RaftGroup<M>, status: &ShardStatus, peer: u64) -> bool {
     let transport = &shard.0.transport;
     let Some(MemberStatus { address, .. }) = status.member(peer) else {

@@ -249,7 +249,8 @@ enum Cause {
 /// Runs a request at the leader, and retries it while that is safe and `retries` has time left.
 /// Returns the result of the last attempt.
 ///
-/// Everything but the fast path, on which this node leads, is boxed, so that the future stays small.
+/// Everything but the fast path, on which this node leads, is boxed, so that the future stays
+/// small.
 pub(crate) async fn ask_leader<R: LeaderRequest>(
     source: &impl LeaderSource,
     request: &mut R,

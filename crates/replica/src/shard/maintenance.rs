@@ -107,8 +107,8 @@ async fn maintain<M: Machine>(shard: &RaftGroup<M>, retention: &mut Retention) {
 
 impl<M: Machine> RaftGroup<M> {
     /// Does at once what a leader does by itself within moments: it follows the cluster time, and
-    /// proposes the commands for expired timers. It is for a test server that moves its time. Returns
-    /// whether no timer is left that has expired.
+    /// proposes the commands for expired timers. It is for a test server that moves its time.
+    /// Returns whether no timer is left that has expired.
     pub async fn catch_up_with_clock(&self) -> bool {
         if !self.is_active_leader() || !synchronize_clock(self).await {
             return false;
@@ -173,7 +173,8 @@ fn needs_comparison<M: Machine>(shard: &RaftGroup<M>) -> bool {
     clock.is_running() && announcement.is_none() && (has_new_epoch || clock.needs_readings())
 }
 
-/// Writes an entry if the time has jumped, if the last entry is old, or if the shard continues from a copy.
+/// Writes an entry if the time has jumped, if the last entry is old, or if the shard continues from
+/// a copy.
 async fn record_time<M: Machine>(shard: &RaftGroup<M>) {
     let (now, announcement) = shard.0.clock.stamp();
     let last_entry = shard.0.state.read_host().now();

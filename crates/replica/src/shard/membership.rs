@@ -67,7 +67,8 @@ pub enum MemberChange {
 }
 
 impl MemberChange {
-    /// The change that removes `node` from the voters. It also loses its replica, unless `keep_as_learner`.
+    /// The change that removes `node` from the voters. It also loses its replica, unless
+    /// `keep_as_learner`.
     #[must_use]
     pub const fn removal(node: u64, keep_as_learner: bool, is_lost: bool) -> Self {
         match (keep_as_learner, is_lost) {
@@ -368,7 +369,8 @@ pub(super) async fn change<M: Machine>(
     propose_change(shard, raft_change, matches!(change, MemberChange::Demote { .. })).await
 }
 
-/// Fails if a node that is to be added runs too old a release, or still has an old replica of the shard.
+/// Fails if a node that is to be added runs too old a release, or still has an old replica of the
+/// shard.
 async fn check_new_node<M: Machine>(
     shard: &RaftGroup<M>,
     node: u64,
@@ -397,7 +399,8 @@ async fn check_new_node<M: Machine>(
     Ok(())
 }
 
-/// Fails if this leader is halted at an entry that `node` has applied. The halted replicas need its snapshot.
+/// Fails if this leader is halted at an entry that `node` has applied. The halted replicas need its
+/// snapshot.
 async fn check_not_needed_after_halt<M: Machine>(
     shard: &RaftGroup<M>,
     node: u64,

@@ -115,7 +115,8 @@ impl ShardSetup {
         Ok(shard)
     }
 
-    /// Loads the state machine from the rows. `purged_index` is the last entry that the log has dropped.
+    /// Loads the state machine from the rows. `purged_index` is the last entry that the log has
+    /// dropped.
     fn load_state<M: Machine>(
         &self,
         purged_index: u64,
@@ -263,8 +264,8 @@ impl ShardSetup {
         config.validate().map_err(|error| StartError::Raft(error.to_string()))
     }
 
-    /// Initializes a new shard, if this node is its preferred leader (see `leader_balance`). All its
-    /// first members must answer, and no node may know the shard as initialized.
+    /// Initializes a new shard, if this node is its preferred leader (see `leader_balance`). All
+    /// its first members must answer, and no node may know the shard as initialized.
     ///
     /// After [`BOOTSTRAP_TIMEOUT`], any majority of the first members initializes a placed shard.
     /// Their directories show that they have lost no data, so the shard has committed nothing.
@@ -321,7 +322,8 @@ impl ShardSetup {
             let members: BTreeMap<u64, BasicNode> =
                 nodes.into_iter().map(|(node, addr)| (node, BasicNode { addr })).collect();
 
-            // Without a directory several nodes initialize shards at once, and could not agree on an id.
+            // Without a directory several nodes initialize shards at once, and could not agree on
+            // an id.
             let cluster_id = match self.id {
                 ShardId::DIRECTORY => ClusterId::first(rng::random_u64()),
                 _ => ClusterId::NONE,
@@ -346,7 +348,8 @@ impl ShardSetup {
         }
     }
 
-    /// Chooses the first voters of the directory, by their zones, from this node and those that have answered.
+    /// Chooses the first voters of the directory, by their zones, from this node and those that
+    /// have answered.
     fn first_directory_voters(&self, answers: Vec<HelloResult>) -> Vec<u64> {
         let mut candidates = vec![Candidate::empty(self.node, self.metadata.zone.to_string())];
         for peer in answers {

@@ -98,8 +98,8 @@ pub(crate) async fn replica_at(
     }
 }
 
-/// Exchanges clock reports with the node at `address`. Each side adopts the other's time if that is more
-/// reliable than its own.
+/// Exchanges clock reports with the node at `address`. Each side adopts the other's time if that is
+/// more reliable than its own.
 pub(crate) async fn exchange_clocks(
     transport: &dyn Transport,
     shard: ShardId,

@@ -159,7 +159,8 @@ impl Proposer {
         }
     }
 
-    /// Takes as many waiting commands as fit into one entry. Returns them with the entry's timestamp.
+    /// Takes as many waiting commands as fit into one entry. Returns them with the entry's
+    /// timestamp.
     fn take_batch(&mut self) -> (Batch, TimestampMs) {
         let mut batch = Batch::default();
         let (now, announcement) = self.clock.stamp();

@@ -1,9 +1,9 @@
 //! Makes one replica the only voter of a shard that has lost its majority, while its node runs.
 //!
 //! The replica receives two entries from a leader that does not exist, in a term above all that the
-//! shard has had. The first has the new membership, and the second tells the state machine. Both are
-//! committed, and with them every earlier entry, since any of these may have been acknowledged. The
-//! replica then elects itself, and sends the entries to the other members as any leader does.
+//! shard has had. The first has the new membership, and the second tells the state machine. Both
+//! are committed, and with them every earlier entry, since any of these may have been acknowledged.
+//! The replica then elects itself, and sends the entries to the other members as any leader does.
 //!
 //! Invariant: the replica has the most recent log of all members that are not lost, so none of them
 //! has a committed entry that it lacks. The caller must check that.
@@ -107,8 +107,8 @@ pub(super) async fn recover<M: Machine>(
     append(shard, request).await
 }
 
-/// Gives an empty replica its first membership, although it has voted for a candidate that has died since.
-/// openraft initializes only a replica that has never voted.
+/// Gives an empty replica its first membership, although it has voted for a candidate that has died
+/// since. openraft initializes only a replica that has never voted.
 ///
 /// The entry is not committed, and has term 0. So the entries of any real leader replace it.
 pub(super) async fn initialize_after_vote<M: Machine>(
@@ -123,7 +123,8 @@ pub(super) async fn initialize_after_vote<M: Machine>(
         leader_commit: None,
     };
 
-    // From here on, an earlier leader appends nothing, and a later one makes the second request fail.
+    // From here on, an earlier leader appends nothing, and a later one makes the second request
+    // fail.
     append(shard, request.clone()).await?;
     if shard.0.log.state().last.is_some() {
         return Ok(());

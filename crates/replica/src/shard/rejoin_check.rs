@@ -81,7 +81,8 @@ impl ShardSetup {
         }
     }
 
-    /// Adopts the time of a running node, before this one can vote with a system clock that is wrong.
+    /// Adopts the time of a running node, before this one can vote with a system clock that is
+    /// wrong.
     async fn learn_time(&self) {
         if self.clock.report().is_confirmed || self.metadata.cluster_guard.is_blank() {
             return;

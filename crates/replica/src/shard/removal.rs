@@ -34,8 +34,8 @@ use crate::state::RowEngine;
 
 /// How often a node without a leader polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How often a node that has a leader checks its membership. Calls that need the replica of a removed node
-/// wait until that node has noticed its removal.
+/// How often a node that has a leader checks its membership. Calls that need the replica of a
+/// removed node wait until that node has noticed its removal.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest pause between two polls, however many callers wait for a leader.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
@@ -79,8 +79,9 @@ async fn poll_membership<M: Machine>(
     }
 }
 
-/// Asks `leader`, if there is one. While the answers are incomplete, asks the other members, and then all
-/// other nodes. A report that would remove this node is returned only if the leader confirms it.
+/// Asks `leader`, if there is one. While the answers are incomplete, asks the other members, and
+/// then all other nodes. A report that would remove this node is returned only if the leader
+/// confirms it.
 async fn collect_reports<M: Machine>(
     shard: &RaftGroup<M>,
     leader: Option<(u64, String)>,
@@ -213,8 +214,8 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// Whether `node` is a member, by the newest membership that this node has or was told. A node
-    /// that has missed a change thus accepts a leader that its own log does not list. Returns `None`
-    /// without any membership.
+    /// that has missed a change thus accepts a leader that its own log does not list. Returns
+    /// `None` without any membership.
     pub(super) fn has_member(&self, node: u64) -> Option<bool> {
         let reported = self.0.leadership.reported_membership.read();
         let metrics = self.0.raft.metrics();

@@ -117,7 +117,8 @@ impl Retention {
         self.purge(shard).await;
     }
 
-    /// Purges the log behind discarded rows. Stops the replica if its log keeps growing on a full disk.
+    /// Purges the log behind discarded rows. Stops the replica if its log keeps growing on a full
+    /// disk.
     async fn handle_damaged_rows<M: Machine>(&mut self, shard: &RaftGroup<M>) {
         let status = shard.status();
         let has_grown = self.last_index.replace(status.last).is_some_and(|last| last < status.last);
@@ -134,7 +135,8 @@ impl Retention {
         }
     }
 
-    /// Requests the flushes that later purges need, frees space in the row store, and purges the log.
+    /// Requests the flushes that later purges need, frees space in the row store, and purges the
+    /// log.
     async fn purge<M: Machine>(&mut self, shard: &RaftGroup<M>) {
         let (applied, flushed, purged) = {
             let metrics = shard.0.raft.metrics();
@@ -213,7 +215,8 @@ impl Retention {
         } else {
             rows.has_dead_bodies() && Instant::now() >= self.next_reclaim_at
         };
-        // A checkpoint that is being read keeps the old files, so a compaction would only add new ones.
+        // A checkpoint that is being read keeps the old files, so a compaction would only add new
+        // ones.
         if !is_due || self.reclaim.is_some() || shard.0.log.is_pinned() {
             return;
         }

@@ -33,8 +33,8 @@ use crate::state::{ApplyLoop, SnapshotFile, shows_damage};
 
 /// A snapshot transfer that receives nothing for this long is deleted.
 const TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The refusal of a snapshot that cannot be stored is delayed by this time, because the sender retries
-/// at once.
+/// The refusal of a snapshot that cannot be stored is delayed by this time, because the sender
+/// retries at once.
 const REFUSAL_DELAY: Duration = Duration::from_secs(2);
 /// The pause after an attempt to discard the rows, as a multiple of the time that it took.
 const DISCARD_PAUSE_FACTOR: u32 = 4;
@@ -45,7 +45,8 @@ pub(super) struct RpcHandler<M: Machine> {
     /// Has one permit, which is held while a snapshot is installed, so that no other transfer
     /// touches its files.
     install_permit: Arc<Semaphore>,
-    /// Has one permit, which is held while this replica tries to discard its rows, or verifies them for a peer.
+    /// Has one permit, which is held while this replica tries to discard its rows, or verifies them
+    /// for a peer.
     discard_permit: Arc<Semaphore>,
 }
 
@@ -156,9 +157,9 @@ impl<M: Machine> RpcHandler<M> {
 
     /// The encoded entry at `index`, if it is committed and in the log.
     fn committed_entry(&self, index: u64) -> Option<Bytes> {
-        // Only committed entries are equal on all members. The commit index is taken from the log and not
-        // from Raft, because after a snapshot was installed, the log can still have uncommitted entries of
-        // a former leader below Raft's commit index.
+        // Only committed entries are equal on all members. The commit index is taken from the log
+        // and not from Raft, because after a snapshot was installed, the log can still have
+        // uncommitted entries of a former leader below Raft's commit index.
         let committed = self.shard.0.log.state().committed?;
         if index > committed.index {
             return None;
@@ -210,8 +211,8 @@ impl<M: Machine> RpcHandler<M> {
         Ok(transfer.progress())
     }
 
-    /// Fails unless a snapshot of this size fits. If it would fit without the old rows, this begins to discard
-    /// them, so that a later offer succeeds.
+    /// Fails unless a snapshot of this size fits. If it would fit without the old rows, this begins
+    /// to discard them, so that a later offer succeeds.
     fn make_room(&self, bytes: u64) -> Result<(), ShardError> {
         if self.shard.0.state.rows.is_discarded() {
             // The other shards purge the rest of the log only as the space becomes short.
@@ -426,7 +427,8 @@ const fn check_room(needed_bytes: u64, room_bytes: u64) -> Result<(), ShardError
     Ok(())
 }
 
-/// Deletes the transfer `id` of the peer `from` if that has given up, so that its space is free again.
+/// Deletes the transfer `id` of the peer `from` if that has given up, so that its space is free
+/// again.
 async fn delete_when_idle(
     incoming: Weak<Mutex<Option<IncomingSnapshot>>>,
     from: PeerIdentity,

@@ -117,7 +117,8 @@ pub struct ShardStatus {
     pub members: Vec<MemberStatus>,
     /// The members that lack an entry which was committed seconds ago. Only the leader knows them.
     pub lagging: Vec<u64>,
-    /// The time has jumped, so expiry and overdue schedules are suspended until an operator accepts it.
+    /// The time has jumped, so expiry and overdue schedules are suspended until an operator accepts
+    /// it.
     pub is_expiry_suspended: bool,
     /// This leader's time is far ahead of the cluster time.
     pub is_time_ahead: bool,
@@ -180,7 +181,8 @@ pub(crate) trait ShardControl: OutboxSink {
     /// Fails if the shard needs no recovery without the `gone` nodes.
     fn check_recovery(&self, gone: &BTreeSet<u64>) -> Result<(), MemberError>;
     fn recover(&self, plan: RecoveryPlan) -> BoxFuture<'_, Result<(), MemberError>>;
-    /// Describes what happens when a restored shard is activated. Users know that step as a "release".
+    /// Describes what happens when a restored shard is activated. Users know that step as a
+    /// "release".
     fn describe_activation(&self) -> Result<Vec<String>, ShardError>;
     fn flush(&self, kept_entries: u64) -> BoxFuture<'_, Result<(), ShardError>>;
     /// Checks the bodies in damaged log entries, and quarantines the damaged ones.
@@ -307,8 +309,8 @@ impl<M: Machine> RaftGroup<M> {
         let replication = metrics.replication.iter().flatten();
         let lagging = replication.filter(|(_, matched)| self.0.health.is_behind(index_of(matched)));
 
-        // Not taken from Raft's metrics, which count the entries after a halt as applied. The borrow
-        // must end here: a second one would deadlock with the apply loop.
+        // Not taken from Raft's metrics, which count the entries after a halt as applied. The
+        // borrow must end here: a second one would deadlock with the apply loop.
         let applied = *self.0.state.applied_index.borrow();
         let status = ShardStatus {
             lagging: lagging.map(|(node, _)| *node).collect(),

@@ -1,7 +1,7 @@
 //! A simulated disk for a whole [`crate::RaftNode`].
 //!
-//! The log is the real one, with its files in memory. The rows are a model. The small files of the data
-//! directory are real ones. They are written without a wait, so no fault tears them.
+//! The log is the real one, with its files in memory. The rows are a model. The small files of the
+//! data directory are real ones. They are written without a wait, so no fault tears them.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -104,7 +104,8 @@ impl SimulatedDisk {
         self.content.cut_power();
     }
 
-    /// Call this when the node's process has ended. It has stopped within its write, and can write no more.
+    /// Call this when the node's process has ended. It has stopped within its write, and can write
+    /// no more.
     pub fn kill_process(&self) {
         self.content.kill_process();
         // The old process may still have the lock. It has none if it ended before it took one.

@@ -1,6 +1,7 @@
 //! Simulated storage. [`SimulatedDisk`] is that of a whole node, for `tests/simulation`.
 //!
-//! [`SimulatedCluster`] is the fixture of this crate's tests. It has one Raft group, and no servers:
+//! [`SimulatedCluster`] is the fixture of this crate's tests. It has one Raft group, and no
+//! servers:
 //!
 //! ```text
 //!  SimulatedCluster ─┬─ node 1: RaftGroup<M>, a log and a row store in memory, a wall clock

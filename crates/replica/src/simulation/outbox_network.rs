@@ -1,5 +1,5 @@
-//! Carries outbox records between simulated clusters. An outbox record is a message from one Raft group to
-//! another, and each simulated cluster has one shard.
+//! Carries outbox records between simulated clusters. An outbox record is a message from one Raft
+//! group to another, and each simulated cluster has one shard.
 //!
 //! A record goes to a random member of its target shard. That member forwards it to its leader over
 //! its own cluster's network.

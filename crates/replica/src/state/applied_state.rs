@@ -74,7 +74,8 @@ pub(crate) struct ApplyProgress {
     time_ms: AtomicU64,
     /// A copy of [`Host::recovery`], for readers that must not wait for a batch.
     recovery: Mutex<RecoveryState>,
-    /// Whether expiry and overdue schedules were suspended: the last reading of [`Machine::is_expiry_suspended`].
+    /// Whether expiry and overdue schedules were suspended: the last reading of
+    /// [`Machine::is_expiry_suspended`].
     was_expiry_suspended: AtomicBool,
     /// Log bytes that were applied since the last flush of rows.
     pub unflushed_bytes: AtomicU64,
@@ -152,8 +153,8 @@ impl ApplyProgress {
         self.notify_reset();
     }
 
-    /// Halts before the next entry if the rows are damaged, and returns whether they are. The caller
-    /// has locked the host.
+    /// Halts before the next entry if the rows are damaged, and returns whether they are. The
+    /// caller has locked the host.
     fn halt_if_damaged_locked(&self) -> bool {
         let Some(damage) = self.rows.damage() else { return false };
         if self.halted_at().is_none() {
@@ -317,8 +318,8 @@ impl<M: Machine> AppliedState<M> {
         drop_damaged_bodies(&*self.rows).map_err(io::Error::other)
     }
 
-    /// Deletes the rows and halts, unless they are no longer at the index `applied`. The log can then be
-    /// purged up to that index.
+    /// Deletes the rows and halts, unless they are no longer at the index `applied`. The log can
+    /// then be purged up to that index.
     pub(crate) fn discard_rows(&self, applied: u64) -> io::Result<()> {
         let _host = self.write_host();
         self.check_running()?;
@@ -385,7 +386,8 @@ impl<M: Machine> Applier for AppliedState<M> {
             None => (None, Vec::new(), None),
         };
 
-        // Advance the position over the entries before the halt, if there is one, and collect their answers.
+        // Advance the position over the entries before the halt, if there is one, and collect their
+        // answers.
         let mut position = self.position.lock().clone();
         let mut bytes = 0;
         let mut replies = Vec::with_capacity(entries.len());
@@ -504,8 +506,8 @@ impl ApplyProgress {
             .unwrap_or(0)
     }
 
-    /// Whether a backup or a snapshot that reads the log has pinned it. On a nearly full volume the pin is
-    /// ignored, because the space is needed more.
+    /// Whether a backup or a snapshot that reads the log has pinned it. On a nearly full volume the
+    /// pin is ignored, because the space is needed more.
     pub(crate) fn is_log_pinned(&self, log: &ShardLog) -> bool {
         log.is_pinned() && !self.metadata.volume.space().is_nearly_full()
     }

@@ -1,5 +1,5 @@
-//! Turns the changed bodies of a memtable into changes of the links, the body index, the stored bodies
-//! and the live bytes.
+//! Turns the changed bodies of a memtable into changes of the links, the body index, the stored
+//! bodies and the live bytes.
 
 use parking_lot::MutexGuard;
 use rocksdb::{DB, WriteBatch};

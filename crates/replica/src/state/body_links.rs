@@ -5,7 +5,8 @@
 //!  body 27 ─┼─ links ─> content 5, with its number of links ─> in the log, or in the store
 //!  body 43 ─┘
 //! ```
-//! A *content* is stored, relocated, sent and repaired like any body. It is deleted with its last link.
+//! A *content* is stored, relocated, sent and repaired like any body. It is deleted with its last
+//! link.
 
 use std::collections::BTreeMap;
 
@@ -83,7 +84,8 @@ impl LinkChanges {
         *self.differences.entry(content).or_default() += 1;
     }
 
-    /// Adds the changes to `batch`. Returns the fate of each affected content that is already in RocksDB.
+    /// Adds the changes to `batch`. Returns the fate of each affected content that is already in
+    /// RocksDB.
     pub(super) fn write(
         mut self,
         db: &DB,

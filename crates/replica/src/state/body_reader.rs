@@ -50,8 +50,8 @@ impl RocksRows {
         Ok(entries.collect())
     }
 
-    /// Reads bodies from the log, with one read for adjacent ones. A body is `None` if the log does not have
-    /// it intact. Fails only if the disk is needed, and this thread must not wait for it.
+    /// Reads bodies from the log, with one read for adjacent ones. A body is `None` if the log does
+    /// not have it intact. Fails only if the disk is needed, and this thread must not wait for it.
     pub(super) fn read_neighbours(
         &self,
         mut entries: &[Option<BodyIndexEntry>],
@@ -141,8 +141,8 @@ impl RocksRows {
     }
 }
 
-/// Extends `span` over the following bodies of the same log entry, as far as the read buffer serves it.
-/// Returns the new span, and the number of bodies that were added.
+/// Extends `span` over the following bodies of the same log entry, as far as the read buffer serves
+/// it. Returns the new span, and the number of bodies that were added.
 fn span_with_neighbours(
     mut span: BodyLocation,
     following: &[Option<BodyIndexEntry>],

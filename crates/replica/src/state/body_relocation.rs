@@ -87,7 +87,8 @@ pub(super) fn relocate(
     store_bodies(db, batch, store)
 }
 
-/// Deletes the bodies in the quarantine, and returns their number. Nothing else may commit meanwhile.
+/// Deletes the bodies in the quarantine, and returns their number. Nothing else may commit
+/// meanwhile.
 pub(super) fn drop_damaged_bodies(rows: &dyn RowEngine) -> Result<usize, StoreFailure> {
     let damaged = rows.quarantine();
     let mut changes = Rows::default();

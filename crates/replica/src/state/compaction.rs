@@ -9,7 +9,8 @@ use tercet_machine::StoreFailure;
 use super::tables::{BLOB_GC_FRACTION, BODIES, FAMILIES, failed, family, flush_families};
 use crate::volume::VolumeSpace;
 
-/// While space is short, a column family is compacted if more than this fraction (1/n) of it is dead.
+/// While space is short, a column family is compacted if more than this fraction (1/n) of it is
+/// dead.
 const DEAD_DIVISOR: u64 = 8;
 /// Otherwise the live bodies of blob files are copied only if more than this fraction is dead.
 const RELAXED_DEAD_DIVISOR: u64 = 2;
@@ -23,8 +24,9 @@ pub(super) fn body_property(db: &DB, name: &str) -> Result<u64, StoreFailure> {
     Ok(value.unwrap_or(0))
 }
 
-/// Compacts the bodies if some are deleted, and while space is short also the other column families that
-/// have much dead data. Returns whether anything was compacted; another call may then free more.
+/// Compacts the bodies if some are deleted, and while space is short also the other column families
+/// that have much dead data. Returns whether anything was compacted; another call may then free
+/// more.
 pub(super) fn compact_dead(db: &DB, space: VolumeSpace) -> Result<bool, StoreFailure> {
     let bodies = family(db, BODIES)?;
     let blob_bytes = body_property(db, BLOB_BYTES)?;
@@ -59,7 +61,8 @@ pub(super) fn compact_dead(db: &DB, space: VolumeSpace) -> Result<bool, StoreFai
     Ok(true)
 }
 
-/// Whether the column family `name` has enough dead data for a compaction. `files` are those of all families.
+/// Whether the column family `name` has enough dead data for a compaction. `files` are those of all
+/// families.
 fn is_due(name: &str, files: &[LiveFile], space: VolumeSpace, has_dead_blobs: bool) -> bool {
     let mut deletions = 0;
     let mut entries = 0;

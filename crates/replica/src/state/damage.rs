@@ -1,9 +1,9 @@
-//! Whether the rows of a replica are damaged. Such a replica halts, and gets a snapshot from another one
-//! (see `shard::halt`).
+//! Whether the rows of a replica are damaged. Such a replica halts, and gets a snapshot from
+//! another one (see `shard::halt`).
 //!
-//! Damage is *latent* while only a checkpoint or the checksum of a whole file shows it. Each read has a
-//! checksum of its own, so such a replica can still serve, and does so if no other one is intact (see
-//! `shard::repair`).
+//! Damage is *latent* while only a checkpoint or the checksum of a whole file shows it. Each read
+//! has a checksum of its own, so such a replica can still serve, and does so if no other one is
+//! intact (see `shard::repair`).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -31,12 +31,14 @@ pub(super) fn kind_of(text: &str) -> StoreFailureKind {
     StoreFailureKind::Other
 }
 
-/// The error for damage that RocksDB has not reported as such. Operators read the same word for both.
+/// The error for damage that RocksDB has not reported as such. Operators read the same word for
+/// both.
 pub(super) fn corruption(what: impl std::fmt::Display) -> StoreFailure {
     StoreFailure { kind: StoreFailureKind::Corruption, message: format!("Corruption: {what}") }
 }
 
-/// Whether an error means that a file is missing. RocksDB passes the system's error on only as text.
+/// Whether an error means that a file is missing. RocksDB passes the system's error on only as
+/// text.
 pub(super) fn is_file_missing(text: &str) -> bool {
     text.contains("No such file")
 }

@@ -101,8 +101,8 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
         false
     }
 
-    /// Frees the space of deleted bodies, and if `volume` is short of space also that of deleted rows.
-    /// This is slow. Returns whether files were replaced; another call may then free more.
+    /// Frees the space of deleted bodies, and if `volume` is short of space also that of deleted
+    /// rows. This is slow. Returns whether files were replaced; another call may then free more.
     fn reclaim_space(&self, _volume: &Volume) -> Result<bool, StoreFailure> {
         Ok(false)
     }
@@ -144,13 +144,14 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
     /// Deletes all content. After a crash the store has either all of it or none.
     fn clear(&self) -> Result<(), StoreFailure>;
 
-    /// Deletes all content but `position`, to make room for a snapshot. Until one is installed, the store
-    /// has [`Self::damage`], also after a restart.
+    /// Deletes all content but `position`, to make room for a snapshot. Until one is installed, the
+    /// store has [`Self::damage`], also after a restart.
     fn discard(&self, _position: &Position) -> Result<(), StoreFailure> {
         Err(StoreFailure::new("rows in memory take no space on the disk".to_owned()))
     }
 
-    /// Whether the rows were discarded, and no snapshot was installed since. Reads then find no rows.
+    /// Whether the rows were discarded, and no snapshot was installed since. Reads then find no
+    /// rows.
     fn is_discarded(&self) -> bool {
         false
     }

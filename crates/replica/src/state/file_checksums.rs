@@ -60,7 +60,8 @@ impl StoredFile {
 
     /// Reads the whole file from the disk, and returns its size.
     pub(super) fn verify(&self, mut file: File) -> Result<u64, StoreFailure> {
-        // The page cache may have bytes that the disk has lost, so they are evicted. macOS has no such call.
+        // The page cache may have bytes that the disk has lost, so they are evicted. macOS has no
+        // such call.
         #[cfg(not(target_vendor = "apple"))]
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
 

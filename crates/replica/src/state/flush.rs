@@ -33,8 +33,8 @@ use crate::log::ShardLog;
 /// records.
 #[derive(Default)]
 pub(super) struct WriteState {
-    /// Whether RocksDB may contain message bodies. Only then must a dropped body be deleted there too.
-    /// Most stores never contain any, because the bodies stay in the Raft log.
+    /// Whether RocksDB may contain message bodies. Only then must a dropped body be deleted there
+    /// too. Most stores never contain any, because the bodies stay in the Raft log.
     pub has_bodies: bool,
     pub live_bytes: LivePart,
 }
@@ -114,7 +114,8 @@ impl RowStore {
         // Allocated at its full size, because growing would copy the content.
         let mut batch = WriteBatch::with_capacity_bytes(memtable.batch_bytes());
 
-        // The rows are iterated only once, because most of them are not in the processor's cache any more.
+        // The rows are iterated only once, because most of them are not in the processor's cache
+        // any more.
         let mut other_rows = Vec::new();
         let dense_rows = memtable.rows().filter_map(|change| {
             if self.dense.is_some_and(|dense| dense.contains(change.key)) {

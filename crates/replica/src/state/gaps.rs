@@ -42,8 +42,8 @@ impl Gaps {
     /// Splits the gap that contains the key of a new row, if there is one.
     ///
     /// Each part gets half of the estimated tombstones. The part before the key always stays,
-    /// because timers are deleted from the front. The other stays only if it has any left: rows that
-    /// are appended to an index would otherwise leave a useless gap each.
+    /// because timers are deleted from the front. The other stays only if it has any left: rows
+    /// that are appended to an index would otherwise leave a useless gap each.
     pub(super) fn split(&mut self, key: &SortKey) {
         let Some((start, gap)) = self.by_start.range_mut::<SortKey, _>(..=key).next_back() else {
             return;

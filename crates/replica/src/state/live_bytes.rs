@@ -1,6 +1,8 @@
-//! Counts the live bytes of the Raft log: the bytes of the message bodies in it that are still needed.
+//! Counts the live bytes of the Raft log: the bytes of the message bodies in it that are still
+//! needed.
 //!
-//! While at least half of the log is live, old segments are kept, and no body is copied out of them.
+//! While at least half of the log is live, old segments are kept, and no body is copied out of
+//! them.
 //!
 //! Invariant: each database stores the sum of its body index, and changes both in one batch. The
 //! memtables add their new bodies to that. The deletion of an older body counts once it is flushed.

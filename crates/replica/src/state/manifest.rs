@@ -1,5 +1,5 @@
-//! Reads the checksums of RocksDB's table and blob files from its manifest. Its Rust bindings do not
-//! expose them.
+//! Reads the checksums of RocksDB's table and blob files from its manifest. Its Rust bindings do
+//! not expose them.
 //!
 //! ```text
 //!  block of 32 KiB   { masked crc32c u32 | length u16 | kind u8 | fragment of a record } …

@@ -197,7 +197,8 @@ impl Memtable {
         }
     }
 
-    /// Removes a link. The last one removes the content from this memtable, but not from an older one.
+    /// Removes a link. The last one removes the content from this memtable, but not from an older
+    /// one.
     fn remove_link(&mut self, content: BodyRef) {
         let links = self.links.get_mut(&content).expect("each link is counted");
         *links -= 1;

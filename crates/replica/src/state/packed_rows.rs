@@ -270,7 +270,8 @@ impl<'db, const SLOTS: usize> PackedRows<'db, SLOTS> {
         merge_families(unpacked, packed, is_descending)
     }
 
-    /// The options for a scan of `range`. `lower_bound` turns its start into a key of the column family.
+    /// The options for a scan of `range`. `lower_bound` turns its start into a key of the column
+    /// family.
     fn scan_options(
         &self,
         range: Option<(&[u8], &[u8])>,

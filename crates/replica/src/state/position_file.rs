@@ -1,7 +1,7 @@
 //! A copy of the position of the durable rows, outside RocksDB.
 //!
-//! The log may have purged the entry that names the members. With this copy, a replica whose database
-//! does not open still knows them, so it can vote and ask for a snapshot.
+//! The log may have purged the entry that names the members. With this copy, a replica whose
+//! database does not open still knows them, so it can vote and ask for a snapshot.
 //!
 //! Invariant: it is written before the log is purged up to its position.
 

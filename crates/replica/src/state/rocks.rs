@@ -56,7 +56,8 @@ use crate::volume::Volume;
 
 pub(super) const CURRENT: &str = "CURRENT";
 const ROWS_FOLDER: &str = "rows";
-/// The kind of folder of an empty database, which stands in for one that does not open or was discarded.
+/// The kind of folder of an empty database, which stands in for one that does not open or was
+/// discarded.
 const STAND_IN: &str = "empty";
 /// What [`CURRENT`] says after [`RowEngine::discard`].
 const DISCARDED: &str = "discarded";
@@ -245,7 +246,8 @@ impl RocksRows {
 
     /// Makes a checkpoint with all commits.
     ///
-    /// An open database never reads its manifest again, so damage that only a checkpoint shows is latent.
+    /// An open database never reads its manifest again, so damage that only a checkpoint shows is
+    /// latent.
     fn verified_checkpoint(&self) -> Result<VerifiedCheckpoint, StoreFailure> {
         self.check_intact()?;
         self.flusher.flush()?;
@@ -501,8 +503,8 @@ impl RowEngine for RocksRows {
             return Some(damage);
         }
 
-        // While the database is replaced, all bodies can seem damaged. So an overflow counts only if it
-        // remains after `quarantine` has dropped the entries of bodies that no longer exist.
+        // While the database is replaced, all bodies can seem damaged. So an overflow counts only
+        // if it remains after `quarantine` has dropped the entries of bodies that no longer exist.
         self.quarantine.overflow()?;
         self.quarantine();
         self.quarantine.overflow()
@@ -548,8 +550,8 @@ impl RowEngine for RocksRows {
     }
 
     fn scrub(&self) -> Result<RowScrub, StoreFailure> {
-        // The live manifest keeps changing, so that of a checkpoint is read. The checkpoint would pin its
-        // files, so it is not kept.
+        // The live manifest keeps changing, so that of a checkpoint is read. The checkpoint would
+        // pin its files, so it is not kept.
         let VerifiedCheckpoint { db_dir, data, .. } = self.verified_checkpoint()?;
         let files = data.stored_files()?;
 
@@ -612,7 +614,8 @@ impl RowEngine for RocksRows {
     }
 
     fn footprint(&self) -> Footprint {
-        // The files are listed, because damaged rows may not be open. Those that vanish count as empty.
+        // The files are listed, because damaged rows may not be open. Those that vanish count as
+        // empty.
         let mut file_bytes = 0;
         for (name, _) in folders(&self.dir).unwrap_or_default() {
             if name.starts_with(ROWS_FOLDER)
@@ -647,8 +650,9 @@ impl RowEngine for RocksRows {
     }
 }
 
-/// The new state of a body. If it is a link, the state of its content comes first, because the removal of an
-/// earlier link may have dropped that. `contents` are those that the commit has located already.
+/// The new state of a body. If it is a link, the state of its content comes first, because the
+/// removal of an earlier link may have dropped that. `contents` are those that the commit has
+/// located already.
 fn body_states(
     entries: &EntrySlices,
     body: BodyRef,

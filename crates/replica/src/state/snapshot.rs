@@ -63,14 +63,15 @@ enum SnapshotStorage {
 
 /// The replica that has made a snapshot.
 pub(super) trait SnapshotOrigin: Send + Sync {
-    /// Begins to read the bodies in the log, which is pinned until the reader is dropped. This blocks
-    /// the thread.
+    /// Begins to read the bodies in the log, which is pinned until the reader is dropped. This
+    /// blocks the thread.
     fn open(self: Arc<Self>) -> io::Result<Box<dyn BodiesReader>>;
 
     /// Whether a read has failed.
     fn has_failed(&self) -> bool;
 
-    /// Records that the snapshot, or this `file` of it, cannot be read, and returns the reader's error.
+    /// Records that the snapshot, or this `file` of it, cannot be read, and returns the reader's
+    /// error.
     fn fail(&self, file: Option<&str>, failure: StoreFailure) -> io::Error;
 }
 
@@ -261,7 +262,8 @@ impl SnapshotReader {
         Ok(chunks.collect())
     }
 
-    /// Verifies a whole file when it is first read, so a backup does not read the files that it has.
+    /// Verifies a whole file when it is first read, so a backup does not read the files that it
+    /// has.
     fn verify_once(&self, name: &str) -> io::Result<()> {
         let mut unverified = self.unverified.lock();
         if let Some(file) = unverified.get(name)
@@ -274,7 +276,8 @@ impl SnapshotReader {
         Ok(())
     }
 
-    /// Reads about `count` bytes of a file, and at least one. Fails if it is damaged. This blocks the thread.
+    /// Reads about `count` bytes of a file, and at least one. Fails if it is damaged. This blocks
+    /// the thread.
     pub(crate) fn read(&self, name: &str, offset: u64, count: usize) -> io::Result<Bytes> {
         self.verify_once(name)?;
         let bytes = match &self.bodies {

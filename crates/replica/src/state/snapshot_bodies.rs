@@ -181,7 +181,8 @@ fn find_chunks(index: &DB) -> Result<Arc<[BodiesChunk]>, StoreFailure> {
 }
 
 impl LogBodiesReader {
-    /// Moves to the first record at or after `offset`. A resumed transfer and a backup skip records.
+    /// Moves to the first record at or after `offset`. A resumed transfer and a backup skip
+    /// records.
     fn seek(&self, cursor: &mut BodiesCursor, offset: u64) -> Result<(), StoreFailure> {
         if cursor.offset != offset {
             let after = self.chunks.partition_point(|chunk| chunk.start.offset <= offset);
@@ -206,7 +207,8 @@ impl LogBodiesReader {
         body_index::visit_after(&self.index, cursor.after, &mut |body, entry| {
             match self.source.read_body(body, entry) {
                 Ok(bytes) => encode_body(&mut out, body, entry.checksum, &bytes),
-                // The read continues, so that the other damaged bodies of the chunk are quarantined too.
+                // The read continues, so that the other damaged bodies of the chunk are quarantined
+                // too.
                 Err(failure) => {
                     damage.get_or_insert(failure);
                 }

@@ -1,7 +1,7 @@
 //! Builds the database of a shard from the pieces of a backup, and continues after a restart.
 //!
-//! A file beside the directory records how many pieces are durable. Later ones may be written again:
-//! each has a fixed place in its file, or fixed keys in the database.
+//! A file beside the directory records how many pieces are durable. Later ones may be written
+//! again: each has a fixed place in its file, or fixed keys in the database.
 
 use std::fs::{self, File};
 use std::io;
@@ -80,7 +80,8 @@ impl StagedSnapshot {
         Ok(Self { dir, bodies, is_verification_old: progress.are_files_verified, progress })
     }
 
-    /// Deletes what was built in `dir`. The progress is deleted first, so that it never lists missing files.
+    /// Deletes what was built in `dir`. The progress is deleted first, so that it never lists
+    /// missing files.
     pub(crate) fn delete(dir: &Path) -> io::Result<()> {
         let progress = Progress::path(dir);
         if let Some(parent) = dir.parent()
@@ -153,7 +154,8 @@ impl StagedSnapshot {
         self.progress.write(&self.dir)
     }
 
-    /// Returns the directory of the complete database. Fails if a file is damaged, or a body is missing.
+    /// Returns the directory of the complete database. Fails if a file is damaged, or a body is
+    /// missing.
     pub(crate) fn finish(mut self) -> io::Result<PathBuf> {
         self.verify_files()?;
         self.save()?;

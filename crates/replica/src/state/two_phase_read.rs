@@ -32,8 +32,8 @@ const BODIES_AT_ONCE: usize = 8;
 const MIN_PREFETCH_ROWS: usize = 32;
 const MAX_PREFETCH_ROWS: usize = 65_536;
 
-/// The reads of this process that had to use the disk under the lock. They come in bursts, so only some are
-/// logged.
+/// The reads of this process that had to use the disk under the lock. They come in bursts, so only
+/// some are logged.
 static READS_UNDER_LOCK: AtomicU64 = AtomicU64::new(0);
 
 impl<M: Machine> AppliedState<M> {
@@ -45,7 +45,8 @@ impl<M: Machine> AppliedState<M> {
             if rows.misses.get_mut().is_empty() {
                 return result;
             }
-            // The failure may be in a row that the read does not need. The read under the lock will show that.
+            // The failure may be in a row that the read does not need. The read under the lock will
+            // show that.
             if run_in_place(|| rows.load_misses()).is_err() {
                 break;
             }
@@ -100,8 +101,9 @@ impl<'a> RowsInMemory<'a> {
         Ok(())
     }
 
-    /// Loads what the last attempt has missed. Also fails if the cache has evicted some of it at once, as
-    /// happens while write buffers fill its shards. Further attempts would then be in vain, and take seconds.
+    /// Loads what the last attempt has missed. Also fails if the cache has evicted some of it at
+    /// once, as happens while write buffers fill its shards. Further attempts would then be in
+    /// vain, and take seconds.
     fn load_misses(&mut self) -> Result<(), StoreFailure> {
         let mut bodies = Vec::new();
         let mut has_scans = false;

@@ -1,5 +1,6 @@
-//! A node with a damaged file and without peers deletes nothing. So a repair of that file brings all
-//! its data back. If the file belongs to its rows, it starts and waits; otherwise it refuses to start.
+//! A node with a damaged file and without peers deletes nothing. So a repair of that file brings
+//! all its data back. If the file belongs to its rows, it starts and waits; otherwise it refuses to
+//! start.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -280,8 +280,8 @@ async fn rows_are_discarded_for_room_only_when_the_two_other_copies_are_verified
     cluster.stop_all().await;
 }
 
-/// Flips one bit in the written part of a file of the log or the rows. Returns `None` if the chosen file is
-/// empty or has vanished.
+/// Flips one bit in the written part of a file of the log or the rows. Returns `None` if the chosen
+/// file is empty or has vanished.
 fn flip_random_bit(cluster: &LoopbackCluster, node: u64, rng: &mut StdRng) -> Option<()> {
     let dir =
         if rng.random() { cluster.data_dir(node).join("log") } else { database(cluster, node) };

@@ -59,7 +59,8 @@ impl NodeRuntime {
         Self(Some(runtime.expect("a runtime starts")))
     }
 
-    /// Waits until all tasks are dropped. The last one closes the log, whose writer may still delete segments.
+    /// Waits until all tasks are dropped. The last one closes the log, whose writer may still
+    /// delete segments.
     async fn end(mut self) {
         let runtime = self.0.take().expect("the runtime exists until the drop");
         let ended = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(DEADLINE));
@@ -157,7 +158,8 @@ async fn bind_when_free(address: SocketAddr) -> TcpListener {
     }
 }
 
-/// A node, its hosted and its fixed shards, the sender that stops its server, and the server's task.
+/// A node, its hosted and its fixed shards, the sender that stops its server, and the server's
+/// task.
 type OpenedNode = (
     Arc<RaftNode>,
     Option<Replicas<Register>>,
@@ -223,8 +225,8 @@ impl LoopbackCluster {
         Self::start_nodes(3, shards, None, level).await
     }
 
-    /// Starts nodes with a directory that lists `units` units. Nodes 1 and 2 are in one zone, 3 and 4
-    /// in the next, and so on.
+    /// Starts nodes with a directory that lists `units` units. Nodes 1 and 2 are in one zone, 3 and
+    /// 4 in the next, and so on.
     pub(crate) async fn start_with_directory(nodes: u64, units: u32) -> Self {
         let cluster = Self::start_nodes(nodes, 0, Some(units), FeatureLevel::LATEST).await;
         let is_ready = |node: &RunningNode| node.replica.not_ready_reasons().is_empty();
@@ -327,7 +329,8 @@ impl LoopbackCluster {
         PauseGuard(sender)
     }
 
-    /// Stops a node like SIGTERM. Its files may still be closing; see [`Self::wait_until_unlocked`].
+    /// Stops a node like SIGTERM. Its files may still be closing; see
+    /// [`Self::wait_until_unlocked`].
     pub(crate) async fn stop(&mut self, node: u64) {
         let RunningNode { replica, hosted, shards, stop, server, runtime } =
             self.nodes.remove(&node).expect("the node is running");
@@ -461,8 +464,8 @@ impl LoopbackCluster {
         node.shards[&id].propose_via_leader(RequestId::NONE, command, DEADLINE).await
     }
 
-    /// Applies a command once, also if the leader changes meanwhile, as it may after a restart. Nobody else
-    /// may write. Returns the number of commands so far.
+    /// Applies a command once, also if the leader changes meanwhile, as it may after a restart.
+    /// Nobody else may write. Returns the number of commands so far.
     pub(crate) async fn apply_once(&self, id: ShardId, command: &Command) -> u64 {
         let before = self.command_count(id).await;
         for _ in 0..5 {

@@ -130,8 +130,8 @@ impl NetworkState {
         if self.unpowered_hosts.contains(&route.to.ip()) { Fate::Lost } else { Fate::Arrives }
     }
 
-    /// When a packet arrives that has passed its link: after the latency, and after the packets before it on
-    /// a throttled link.
+    /// When a packet arrives that has passed its link: after the latency, and after the packets
+    /// before it on a throttled link.
     fn arrival(&mut self, route: Route, bytes: usize, sent_at: Instant) -> Instant {
         let latency = self.latencies.get(&route.link()).copied().unwrap_or_default();
         let jitter = Duration::from_micros(self.rng.random_range(1..=MAX_JITTER_US));

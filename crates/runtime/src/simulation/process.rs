@@ -34,7 +34,8 @@ fn replace_current(process: Option<Process>) -> Option<Process> {
     CURRENT.replace(process)
 }
 
-/// Runs `work` as a part of the simulated hardware. Its allocations are not attributed to any process.
+/// Runs `work` as a part of the simulated hardware. Its allocations are not attributed to any
+/// process.
 pub fn outside_process<T>(work: impl FnOnce() -> T) -> T {
     let caller = replace_current(None);
     let result = work();
@@ -224,14 +225,15 @@ impl Process {
         self.end(Endpoint::close);
     }
 
-    /// Ends the process and its host. Its connections are not closed, so its peers can only time out.
+    /// Ends the process and its host. Its connections are not closed, so its peers can only time
+    /// out.
     pub fn cut_power(&self) {
         self.host().network().set_powered(self.host().address(), false);
         self.end(Endpoint::lose);
     }
 
-    /// Aborts the tasks and ends the sockets. Tasks that libraries have started are not known here. They end
-    /// when their sockets fail.
+    /// Aborts the tasks and ends the sockets. Tasks that libraries have started are not known here.
+    /// They end when their sockets fail.
     fn end(&self, end_socket: fn(&Endpoint)) {
         let ended = ProcessState { has_ended: true, ..ProcessState::default() };
         let state = std::mem::replace(&mut *self.0.state.lock(), ended);

@@ -1,8 +1,8 @@
 //! A short sorted list of entries that consist of numbers: one block of a `packed_map`.
 //!
 //! The entries of a block are packed by *frame of reference*, as in column stores: each column has
-//! a base, and an entry stores only its distance from the base, in as few bits as the block needs. A
-//! column that is equal in all entries takes no space.
+//! a base, and an entry stores only its distance from the base, in as few bits as the block needs.
+//! A column that is equal in all entries takes no space.
 //!
 //! ```text
 //!  entries   (7001, 0, 1700000000123)   (7002, 0, 1700000000125)   (7004, 0, 1700000000124)

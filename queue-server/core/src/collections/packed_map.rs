@@ -122,7 +122,8 @@ impl<const K: usize, const V: usize> PackedMap<K, V> {
         self.len.increase(1);
     }
 
-    /// Inserts an entry at `index` of its block, which is full, and moves the upper half to a new block.
+    /// Inserts an entry at `index` of its block, which is full, and moves the upper half to a new
+    /// block.
     fn insert_and_split(&mut self, index: usize, key: [u64; K], value: [u64; V]) {
         let mut upper = Vec::new();
         self.block_of_mut(&key).repack(|entries| {
@@ -166,8 +167,8 @@ impl<const K: usize, const V: usize> PackedMap<K, V> {
         }
     }
 
-    /// The upper one of two blocks that can be merged: the block of `key` and the one before it, or else
-    /// the one after it.
+    /// The upper one of two blocks that can be merged: the block of `key` and the one before it, or
+    /// else the one after it.
     fn upper_block_to_merge(&self, key: &[u64; K]) -> Option<[u64; K]> {
         let (id, block) = self.block_of(key);
         if let Some((_, before)) = self.block_before(id)

@@ -1,8 +1,8 @@
 //! Timers by lane, so that lanes take turns when more of them are due than one tick can end.
 //!
 //! Oldest first would let one tenant's burst delay all later timers. So each lane gets a share of a
-//! tick. If too many lanes are due for that, half of those chosen are the ones that became due last:
-//! they are the ones without a backlog. Source: the new flows of FQ-CoDel (RFC 8290).
+//! tick. If too many lanes are due for that, half of those chosen are the ones that became due
+//! last: they are the ones without a backlog. Source: the new flows of FQ-CoDel (RFC 8290).
 
 use tercet_machine::{Count as _, TimestampMs};
 

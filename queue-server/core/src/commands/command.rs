@@ -144,8 +144,8 @@ pub enum Command {
         #[bilrost(3)]
         positions: Vec<u64>,
     },
-    /// Commits half messages, or rolls them back. Reply: `Settled`, with success, `DecisionUnknown`,
-    /// `AlreadyCommitted` or `AlreadyRolledBack` for each id.
+    /// Commits half messages, or rolls them back. Reply: `Settled`, with success,
+    /// `DecisionUnknown`, `AlreadyCommitted` or `AlreadyRolledBack` for each id.
     /// Repeating a decision succeeds as long as the queue remembers it.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`.
@@ -236,8 +236,8 @@ pub enum Command {
     },
     /// Ends or changes leases. Reply: `Settled`, or `Extended` if an action is `Extend`. Each
     /// settlement has its own result: success, `StaleReceipt`, `LeaseOutOfRange`, `LeaseExpired`,
-    /// `ReceivedAgain`, `MessageMissing`, `LeaseTooLong`, or `QueueMigrating` if the message may not
-    /// have arrived yet.
+    /// `ReceivedAgain`, `MessageMissing`, `LeaseTooLong`, or `QueueMigrating` if the message may
+    /// not have arrived yet.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`, `LeaseOutOfRange` (of an `Extend`),
     /// `DelayOutOfRange`.
@@ -269,8 +269,8 @@ pub enum Command {
         #[bilrost(2)]
         change: MessageChange,
     },
-    /// Adds a schedule, or replaces the one with its name. The next due time stays if the expression
-    /// and the time zone do. Reply: `Done`.
+    /// Adds a schedule, or replaces the one with its name. The next due time stays if the
+    /// expression and the time zone do. Reply: `Done`.
     ///
     /// Refuses: `NameInvalid`, `QueueMissing`, `BodyEmpty`, `BodyTooLarge`, `ScheduleOutOfRange`,
     /// `TooMuchMetadata`.
@@ -337,9 +337,9 @@ pub enum Command {
         #[bilrost(4)]
         next: Option<TimestampMs>,
     },
-    /// Applies sends, receives or settlements for one queue in order, as if each were a command of its
-    /// own. Reply: `Merged`. To bound its work, it ends after a receive that finds nothing, skips
-    /// a dead letter, or brings the leases to `MAX_BATCH`.
+    /// Applies sends, receives or settlements for one queue in order, as if each were a command of
+    /// its own. Reply: `Merged`. To bound its work, it ends after a receive that finds nothing,
+    /// skips a dead letter, or brings the leases to `MAX_BATCH`.
     ///
     /// Refuses: `CountOutOfRange` for any other command, or for more messages than one of them may
     /// have, and `SendTooLarge`.
@@ -430,7 +430,8 @@ pub enum SettleAction {
     #[bilrost(tag(2), message)]
     AckLate,
     /// The lease ends after this time. A delivery lasts at most 12 hours in all, as in SQS. 0 nacks
-    /// the message; in a queue with a backoff, as failed from the second time on. Units: milliseconds.
+    /// the message; in a queue with a backoff, as failed from the second time on. Units:
+    /// milliseconds.
     #[bilrost(3)]
     SetLease(u64),
     /// The lease ends after this time, however long it has lasted. Units: milliseconds.
@@ -494,7 +495,8 @@ pub struct NewMessage {
     /// It stays invisible at least until this time; 0 is no time.
     #[bilrost(10)]
     pub deliver_at: TimestampMs,
-    /// At most 128 bytes, or empty. While another message has this key, this one is a duplicate of it.
+    /// At most 128 bytes, or empty. While another message has this key, this one is a duplicate of
+    /// it.
     #[bilrost(11)]
     pub unique_key: String,
     /// What the unique key means.

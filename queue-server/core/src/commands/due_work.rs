@@ -63,7 +63,8 @@ pub enum DueWork {
         queue: QueueId,
     },
     /// Packs of deduplication ids and idempotency keys have ended. The leader also lists the first
-    /// pack that has not. That one is not deleted, and only sets when a tick looks at the packs next.
+    /// pack that has not. That one is not deleted, and only sets when a tick looks at the packs
+    /// next.
     #[bilrost(tag(5), message)]
     DedupPacks {
         /// The queue.

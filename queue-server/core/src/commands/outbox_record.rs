@@ -17,8 +17,8 @@ use crate::storage::keys;
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 #[expect(clippy::large_enum_variant, reason = "a record is encoded at once, and never kept")]
 pub(crate) enum OutboxRecord {
-    /// Messages for queues of the other shard. Each queue rejects all that follow a rejected one, so
-    /// they keep their order.
+    /// Messages for queues of the other shard. Each queue rejects all that follow a rejected one,
+    /// so they keep their order.
     #[bilrost(1)]
     Transfer(Vec<TransferRecord>),
     /// These transfers were accepted.
@@ -121,7 +121,8 @@ pub(crate) struct TransferSource {
     pub(crate) delivery: DeliveryNumber,
     #[bilrost(4)]
     pub(crate) cause: TransferCause,
-    /// The id under which the body is shared again if it comes back; see [`crate::TopicOrigin::content`].
+    /// The id under which the body is shared again if it comes back; see
+    /// [`crate::TopicOrigin::content`].
     #[bilrost(5)]
     pub(crate) content: Option<MessageId>,
 }

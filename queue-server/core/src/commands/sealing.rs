@@ -1,5 +1,6 @@
-//! Sealing: the leader encrypts the bodies of a command before it proposes it. The state machine stores
-//! and moves them without reading them, and its limits count what the leader has measured before.
+//! Sealing: the leader encrypts the bodies of a command before it proposes it. The state machine
+//! stores and moves them without reading them, and its limits count what the leader has measured
+//! before.
 
 use bytes::Bytes;
 
@@ -28,8 +29,8 @@ impl Command {
         )
     }
 
-    /// The command with its bodies encrypted by `seal`, which adds [`crate::limits::SEAL_BYTES`] to each.
-    /// Call [`Self::check_sizes`] first, because nobody can check the attributes afterwards.
+    /// The command with its bodies encrypted by `seal`, which adds [`crate::limits::SEAL_BYTES`] to
+    /// each. Call [`Self::check_sizes`] first, because nobody can check the attributes afterwards.
     #[must_use]
     pub fn sealed(mut self, seal: impl Fn(&[u8]) -> Bytes) -> Self {
         self.seal_bodies(&seal);

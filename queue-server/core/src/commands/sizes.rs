@@ -30,7 +30,8 @@ const MAX_CHANGE_BYTES: usize = 3 * MAX_METADATA_BYTES_PER_QUEUE + MAX_SMALL_COM
 const ATTRIBUTE_FRAMING_BYTES: usize = 1_024;
 
 impl Command {
-    /// Refuses a command that exceeds a limit whatever the state. These refusals precede all others.
+    /// Refuses a command that exceeds a limit whatever the state. These refusals precede all
+    /// others.
     ///
     /// Refuses: with the refusal of the limit that is exceeded, such as `CountOutOfRange`,
     /// `BodyTooLarge` or `SendTooLarge`; with `CommandTooLarge` if it has none of its own.
@@ -77,7 +78,8 @@ impl Command {
                 self.check_encoded_len(MAX_CHANGE_BYTES)
             }
             Self::Topic(command) => self.check_topic_sizes(command),
-            // All other commands are small, such as a purge. One with a list or a body needs an arm.
+            // All other commands are small, such as a purge. One with a list or a body needs an
+            // arm.
             _ => self.check_encoded_len(MAX_SMALL_COMMAND_BYTES),
         }
     }

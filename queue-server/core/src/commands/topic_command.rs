@@ -162,7 +162,8 @@ pub enum TopicCommand {
         #[bilrost(2)]
         id: String,
     },
-    /// Deletes a subscription with its waiting messages, also one that was removed from its topic. Reply: `Done`.
+    /// Deletes a subscription with its waiting messages, also one that was removed from its topic.
+    /// Reply: `Done`.
     ///
     /// Refuses: `SubscriptionMissing`.
     #[bilrost(tag(29), message)]
@@ -171,7 +172,8 @@ pub enum TopicCommand {
         #[bilrost(1)]
         queue: QueueId,
     },
-    /// Pauses or resumes a subscription or a dead-letter policy; see [`crate::Flow`]. Reply: `Done`.
+    /// Pauses or resumes a subscription or a dead-letter policy; see [`crate::Flow`]. Reply:
+    /// `Done`.
     ///
     /// Refuses: `QueueMissing` if there is no such flow, `QueueMigrated`, `QueueMigrating`.
     #[bilrost(tag(30), message)]
@@ -255,7 +257,8 @@ pub struct PublishOptions {
     /// The subscriptions that get the messages.
     #[bilrost(5)]
     pub matches: Matches,
-    /// The subscriptions whose copies only a tick may pass on, because the leader has to check each.
+    /// The subscriptions whose copies only a tick may pass on, because the leader has to check
+    /// each.
     #[bilrost(6)]
     pub checked: Vec<QueueId>,
 }

@@ -30,8 +30,8 @@ impl MessageVolume {
 }
 
 impl Command {
-    /// The messages that a send or a publish brings, and the bytes of their copies for the subscriptions
-    /// that are counted. Returns `None` for other commands.
+    /// The messages that a send or a publish brings, and the bytes of their copies for the
+    /// subscriptions that are counted. Returns `None` for other commands.
     #[must_use]
     pub fn volume(&self, is_counted: &dyn Fn(QueueId) -> bool) -> Option<MessageVolume> {
         match self {

@@ -39,8 +39,8 @@ pub struct PreparedChange {
 }
 
 impl QueueReader<'_> {
-    /// Looks up the message `id`, and builds the change for it. `home` is this shard. Returns `None` if the
-    /// message is not in the queue.
+    /// Looks up the message `id`, and builds the change for it. `home` is this shard. Returns
+    /// `None` if the message is not in the queue.
     pub(crate) fn prepare_change(
         self,
         router: Router,
@@ -193,7 +193,8 @@ impl<'a> MessageChanger<'a> {
         }
     }
 
-    /// The row of a message that moves. It records the origin, and keeps a delay unless the change is a retry.
+    /// The row of a message that moves. It records the origin, and keeps a delay unless the change
+    /// is a retry.
     fn row_for_target(
         &self,
         shard: ShardId,

@@ -59,7 +59,8 @@ const MESSAGE_PREFIX_BYTES: usize = 9;
 /// The same for a message id and a queue.
 const MESSAGE_AND_QUEUE_PREFIX_BYTES: usize = 13;
 
-/// The recorded events of the message `id` in this shard. Errors: the store failed, or a row is damaged.
+/// The recorded events of the message `id` in this shard. Errors: the store failed, or a row is
+/// damaged.
 pub(crate) fn trace_message(
     queues: &Queues,
     rows: &dyn RowSource,
@@ -119,7 +120,8 @@ fn read_indexed(
 }
 
 impl QueueReader<'_> {
-    /// The events within `times`, at most 128. `cursor` is [`EventPage::next`] of the previous page.
+    /// The events within `times`, at most 128. `cursor` is [`EventPage::next`] of the previous
+    /// page.
     pub(crate) fn events(
         self,
         times: Range<TimestampMs>,
@@ -287,8 +289,8 @@ fn join_queues(mut queues: BTreeMap<QueueId, VecDeque<QueueEvent>>) -> Vec<Queue
     events
 }
 
-/// The order of events from different queues. With the same time, a departure sorts before the arrival, and an
-/// arrival after the events that are left in its source.
+/// The order of events from different queues. With the same time, a departure sorts before the
+/// arrival, and an arrival after the events that are left in its source.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct EventOrder {
     time: TimestampMs,
@@ -306,7 +308,8 @@ impl EventOrder {
     }
 }
 
-/// The queue whose first event comes next in a trace. `current` is the queue in which the message is.
+/// The queue whose first event comes next in a trace. `current` is the queue in which the message
+/// is.
 fn next_queue(
     queues: &BTreeMap<QueueId, VecDeque<QueueEvent>>,
     current: Option<QueueId>,

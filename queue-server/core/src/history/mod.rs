@@ -1,4 +1,5 @@
-//! What an operator does with stored messages without receiving them: search, trace, rewind and change.
+//! What an operator does with stored messages without receiving them: search, trace, rewind and
+//! change.
 //!
 //! A [`peek::QueueReader`] reads one queue together with the store, and cannot change either.
 

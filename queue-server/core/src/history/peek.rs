@@ -69,8 +69,8 @@ impl<'a> QueueReader<'a> {
         self.queue.read_message(self.rows, seq)
     }
 
-    /// The messages of these deliveries with their stored bodies, in order. An element is `None` if the message
-    /// was removed since, or its body is missing.
+    /// The messages of these deliveries with their stored bodies, in order. An element is `None` if
+    /// the message was removed since, or its body is missing.
     pub(crate) fn delivered(
         self,
         deliveries: &[LeasedMessage],
@@ -111,8 +111,8 @@ impl<'a> QueueReader<'a> {
         Ok(items)
     }
 
-    /// The sizes of up to `count` half messages whose checks are due at `now`, in the order of their
-    /// checks. Units: bytes of body and headers.
+    /// The sizes of up to `count` half messages whose checks are due at `now`, in the order of
+    /// their checks. Units: bytes of body and headers.
     pub(crate) fn sizes_of_due_checks(
         self,
         now: TimestampMs,
@@ -127,7 +127,8 @@ impl<'a> QueueReader<'a> {
     }
 }
 
-/// Reads half messages, given with the time of their next check. It skips those that were decided meanwhile.
+/// Reads half messages, given with the time of their next check. It skips those that were decided
+/// meanwhile.
 pub(crate) fn read_half_messages(
     rows: &dyn RowSource,
     queue: QueueId,

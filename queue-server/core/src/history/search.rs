@@ -46,7 +46,8 @@ pub struct SearchFilter {
     pub origin: Option<String>,
     /// It is a dead letter for this reason.
     pub reason: Option<DeadLetterCount>,
-    /// It has this tenant, or it has none and this message group. An empty name matches messages with neither.
+    /// It has this tenant, or it has none and this message group. An empty name matches messages
+    /// with neither.
     pub tenant: Option<String>,
     /// It has this message group. An empty name matches messages without one.
     pub group: Option<String>,
@@ -95,8 +96,8 @@ pub enum SearchCursor {
 tercet_machine::tagged_enum!(SearchCursor::Position(number));
 impl Tagged for SearchCursor {}
 
-/// A message with its cursor. The message is `None` if its row no longer exists, or if it does not match
-/// the filter.
+/// A message with its cursor. The message is `None` if its row no longer exists, or if it does not
+/// match the filter.
 type Candidate = (SearchCursor, Option<MessageView>);
 
 /// The messages that a search looks at, before their bodies are read.
@@ -143,8 +144,8 @@ impl MessageState {
 }
 
 impl SearchCandidates {
-    /// The second phase of [`crate::QueueMachine::search`]: reads bodies, and does not need the state
-    /// machine. A body that was deleted since counts as empty.
+    /// The second phase of [`crate::QueueMachine::search`]: reads bodies, and does not need the
+    /// state machine. A body that was deleted since counts as empty.
     ///
     /// Errors: the store failed.
     pub fn search(
@@ -277,8 +278,8 @@ impl QueueReader<'_> {
             .collect())
     }
 
-    /// Waiting messages: first those in transit, then the parked ones, then those that were sent with
-    /// a delay.
+    /// Waiting messages: first those in transit, then the parked ones, then those that were sent
+    /// with a delay.
     fn read_delayed_after(
         self,
         after: Option<SearchCursor>,

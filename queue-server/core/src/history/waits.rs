@@ -108,8 +108,8 @@ pub(crate) fn count_blocked_groups(queue: &Queue) -> u64 {
 }
 
 impl QueueReader<'_> {
-    /// Why each of these messages waits. It is `None` for one that is leased or acked. `capacity` is how
-    /// many more messages of the queue the server allows in flight.
+    /// Why each of these messages waits. It is `None` for one that is leased or acked. `capacity`
+    /// is how many more messages of the queue the server allows in flight.
     pub(crate) fn waits(
         self,
         state: PeekState,
@@ -138,7 +138,8 @@ impl QueueReader<'_> {
         Ok(waits)
     }
 
-    /// The limit of the whole queue that allows no further delivery: its own, or that of the server.
+    /// The limit of the whole queue that allows no further delivery: its own, or that of the
+    /// server.
     fn reached_queue_limit(self, capacity: u64) -> Option<ReachedLimit> {
         let queue = self.queue;
         if let Some(limit) = queue.parts().throttle.reached_limit(WHOLE_QUEUE) {
@@ -357,8 +358,8 @@ fn blocker_of(queue: &Queue, seq: u64, first_leased: &BTreeMap<u32, u64>) -> Opt
     }
 }
 
-/// The first message of each blocked group. This looks at every lease, and at a limited number of other
-/// messages.
+/// The first message of each blocked group. This looks at every lease, and at a limited number of
+/// other messages.
 fn failing_messages(queue: &Queue) -> Vec<FailingMessage> {
     let QueueParts { lanes, leases, attempts, .. } = queue.parts();
     let leased = leases
@@ -389,7 +390,8 @@ fn failing_messages(queue: &Queue) -> Vec<FailingMessage> {
     failing
 }
 
-/// Whether a message counts as one that keeps failing. `is_waiting` says that it is parked or in transit.
+/// Whether a message counts as one that keeps failing. `is_waiting` says that it is parked or in
+/// transit.
 const fn is_failing(attempts: DeliveryAttempts, is_waiting: bool) -> bool {
     attempts.received >= BLOCKING_RECEIVES || (is_waiting && attempts.failed > 0)
 }

@@ -1,5 +1,5 @@
-//! The commands that manage a queue. Their checks span the shard: a name may belong to a migration, and the
-//! limit on metadata is shared with the topics.
+//! The commands that manage a queue. Their checks span the shard: a name may belong to a migration,
+//! and the limit on metadata is shared with the topics.
 
 use tercet_machine::{Context, Rows, ShardId, TimestampMs};
 

@@ -55,7 +55,8 @@ impl QueueMachine {
         self.queues.change(id, apply).unwrap_or(Err(Refusal::QueueMissing))
     }
 
-    /// The queues, for a command to the queue `id`. Refuses it if that is missing, deleted or migrated.
+    /// The queues, for a command to the queue `id`. Refuses it if that is missing, deleted or
+    /// migrated.
     fn queues_for(&mut self, id: QueueId) -> Result<&mut Queues, Refusal> {
         self.find_live(id)?;
         Ok(&mut self.queues)
@@ -201,7 +202,8 @@ impl QueueMachine {
         }
     }
 
-    /// Applies a batch of commands, up to the first receive after which a further one would be pointless.
+    /// Applies a batch of commands, up to the first receive after which a further one would be
+    /// pointless.
     fn apply_merged(
         &mut self,
         context: &Context,

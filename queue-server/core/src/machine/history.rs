@@ -1,4 +1,5 @@
-//! The queries that read the rows of messages. They change nothing, and treat a missing queue as an empty one.
+//! The queries that read the rows of messages. They change nothing, and treat a missing queue as an
+//! empty one.
 
 use std::ops::Range;
 
@@ -115,9 +116,9 @@ impl QueueMachine {
         reader.lost_bodies(deliveries)
     }
 
-    /// When the oldest visible, leased or parked message was enqueued (CMQ: minMsgTime). This scans every
-    /// lease in memory. It reads one row for each lane with leases (at most 1,000), and one for
-    /// each lane that may contain the oldest visible message (as many).
+    /// When the oldest visible, leased or parked message was enqueued (CMQ: minMsgTime). This scans
+    /// every lease in memory. It reads one row for each lane with leases (at most 1,000), and one
+    /// for each lane that may contain the oldest visible message (as many).
     ///
     /// Errors: as [`Self::message`].
     pub fn oldest_unconsumed(
@@ -267,8 +268,9 @@ impl QueueMachine {
         read_half_messages(rows, queue, checks.iter().map(|check| (check.id, check.next)))
     }
 
-    /// The sizes of up to `count` half messages whose checks are due at `now`, in the order of their
-    /// checks. Units: bytes of body and headers. Errors: the store failed, or a row is damaged.
+    /// The sizes of up to `count` half messages whose checks are due at `now`, in the order of
+    /// their checks. Units: bytes of body and headers. Errors: the store failed, or a row is
+    /// damaged.
     pub fn sizes_of_due_checks(
         &self,
         rows: &dyn RowSource,
@@ -280,8 +282,8 @@ impl QueueMachine {
         reader.sizes_of_due_checks(now, count)
     }
 
-    /// Continues a measurement by the rows of about 128 messages. Errors: the store failed, or a row
-    /// is damaged.
+    /// Continues a measurement by the rows of about 128 messages. Errors: the store failed, or a
+    /// row is damaged.
     pub fn measure(
         &self,
         rows: &dyn RowSource,
@@ -321,9 +323,10 @@ impl QueueMachine {
     /// has messages to restore. Each is the position of the first message in the lane that was
     /// enqueued at `to` or later, whether that message is retained or not.
     ///
-    /// A round looks at [`crate::limits::MAX_REWIND_POSITIONS`] lanes. For the remaining lanes, call this again
-    /// with [`RewindRound::next`] as `from`. Do not start from the first lane again: consumers may
-    /// have acked the restored messages by then, and these would be restored a second time.
+    /// A round looks at [`crate::limits::MAX_REWIND_POSITIONS`] lanes. For the remaining lanes,
+    /// call this again with [`RewindRound::next`] as `from`. Do not start from the first lane
+    /// again: consumers may have acked the restored messages by then, and these would be restored a
+    /// second time.
     ///
     /// Reads a few dozen rows for each lane. Errors: the store failed, or a row is damaged.
     pub fn rewind_positions(

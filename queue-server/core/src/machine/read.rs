@@ -1,5 +1,5 @@
-//! The queries about queues, their migrations and their timers. They change nothing. For a current result,
-//! the caller reads on the leader, or on a replica that has caught up.
+//! The queries about queues, their migrations and their timers. They change nothing. For a current
+//! result, the caller reads on the leader, or on a replica that has caught up.
 
 use std::collections::BTreeMap;
 
@@ -74,8 +74,8 @@ impl QueueMachine {
         self.migrations.incoming(queue)
     }
 
-    /// Whether the messages of the queue `name` may be partly here, and partly in another shard or on
-    /// their way.
+    /// Whether the messages of the queue `name` may be partly here, and partly in another shard or
+    /// on their way.
     #[must_use]
     pub fn is_split_by_migration(&self, name: &str) -> bool {
         let outgoing = self.outgoing_migration(name).map(|migration| migration.phase);
@@ -111,8 +111,8 @@ impl QueueMachine {
         Some(QueueStatus::of(self.queues.live(queue)?, arriving))
     }
 
-    /// The names of the queues and subscriptions whose books do not balance, which would be a bug. Queues
-    /// that a migration has yet to fill are left out.
+    /// The names of the queues and subscriptions whose books do not balance, which would be a bug.
+    /// Queues that a migration has yet to fill are left out.
     #[must_use]
     pub fn unbalanced_queues(&self) -> Vec<&str> {
         let ids = self.queues.names().values().copied().chain(self.topics.subscription_queues());
@@ -129,8 +129,8 @@ impl QueueMachine {
         self.ready(queue).is_some_and(|ready| ready > 0)
     }
 
-    /// How long the earliest lease, delay, backoff or schedule of each queue has been over at `now`, in
-    /// milliseconds. Subscriptions count towards their topic.
+    /// How long the earliest lease, delay, backoff or schedule of each queue has been over at
+    /// `now`, in milliseconds. Subscriptions count towards their topic.
     #[must_use]
     pub fn timer_lags(&self, now: TimestampMs) -> BTreeMap<String, u64> {
         let mut lags: BTreeMap<String, u64> = BTreeMap::new();
@@ -147,8 +147,8 @@ impl QueueMachine {
         self.queues.live(queue).map(|queue| queue.expiry(enqueued))
     }
 
-    /// How many messages have expired or were given up by a subscription, counted back from `now` to the
-    /// last gap of [`crate::limits::RECENT_EXPIRY_MS`].
+    /// How many messages have expired or were given up by a subscription, counted back from `now`
+    /// to the last gap of [`crate::limits::RECENT_EXPIRY_MS`].
     #[must_use]
     pub fn recently_expired(&self, queue: QueueId, now: TimestampMs) -> u64 {
         self.queues.live(queue).map_or(0, |queue| queue.recently_expired(now))
@@ -184,8 +184,8 @@ impl QueueMachine {
             .map(|queue| queue.ready().min(self.queues.in_flight_capacity(queue)))
     }
 
-    /// When [`tercet_machine::Machine::due`] has to be called next. `TimestampMs(0)` means now, and `None`
-    /// means that no work is scheduled.
+    /// When [`tercet_machine::Machine::due`] has to be called next. `TimestampMs(0)` means now, and
+    /// `None` means that no work is scheduled.
     #[must_use]
     pub fn next_due(&self) -> Option<TimestampMs> {
         if self.migrations.sending().next().is_some() {
@@ -225,7 +225,8 @@ impl QueueMachine {
             .into_tick(turns, team_of)
     }
 
-    /// Whether the end of the retention makes dead letters of all messages of a queue, and deletes none.
+    /// Whether the end of the retention makes dead letters of all messages of a queue, and deletes
+    /// none.
     #[must_use]
     pub fn keeps_expired_messages(&self, id: QueueId) -> bool {
         self.queues
@@ -249,8 +250,8 @@ impl QueueMachine {
         self.queues.iter().filter_map(|queue| Some((queue.id(), self.flow_of(queue.id())?)))
     }
 
-    /// The number of half messages of `queue` that are still undecided `overdue_ms` after their first
-    /// check was due, whether or not a producer has taken that check.
+    /// The number of half messages of `queue` that are still undecided `overdue_ms` after their
+    /// first check was due, whether or not a producer has taken that check.
     #[must_use]
     pub fn overdue_half_messages(&self, queue: QueueId, now: TimestampMs, overdue_ms: u64) -> u64 {
         self.queues

@@ -72,7 +72,8 @@ impl QueueMachine {
         }
     }
 
-    /// The name whose team pays for a command. That is its subject, but a subscriber pays for its subscription.
+    /// The name whose team pays for a command. That is its subject, but a subscriber pays for its
+    /// subscription.
     #[must_use]
     pub fn payer_of<'a>(&'a self, command: &'a Command) -> Option<&'a str> {
         let subscriber = match command {
@@ -88,7 +89,8 @@ impl QueueMachine {
         subscriber.or_else(|| self.subject_of(command))
     }
 
-    /// See [`crate::SubscriptionAttributes::subscriber`]. Returns `None` unless the queue is a subscription's.
+    /// See [`crate::SubscriptionAttributes::subscriber`]. Returns `None` unless the queue is a
+    /// subscription's.
     #[must_use]
     pub fn subscriber_of(&self, queue: QueueId) -> Option<&str> {
         self.topics.subscriber_of(self.queues.get(queue)?)
@@ -99,8 +101,8 @@ impl QueueMachine {
         !queue.definition().is_deleted && matches_pattern(team, payer)
     }
 
-    /// An estimate of the time that `apply` takes for a command. The unit is a message without a lane,
-    /// a deduplication id or a delay.
+    /// An estimate of the time that `apply` takes for a command. The unit is a message without a
+    /// lane, a deduplication id or a delay.
     #[must_use]
     pub fn work_of(&self, command: &Command) -> usize {
         match command {
@@ -142,8 +144,8 @@ impl QueueMachine {
         COSTLY_MESSAGE_WORK.max(leases.try_into().unwrap_or(usize::MAX))
     }
 
-    /// Checks that `team` stays within its share if the command is applied. Refuses: `TooManyQueues`,
-    /// `TooManyTopics`, `TooManySubscriptions`, `TooMuchMetadata`, `TooManyLanes`,
+    /// Checks that `team` stays within its share if the command is applied. Refuses:
+    /// `TooManyQueues`, `TooManyTopics`, `TooManySubscriptions`, `TooMuchMetadata`, `TooManyLanes`,
     /// `TooManyHalfMessages`, `TooManyLeased`.
     pub fn check_share(&self, team: &str, command: &Command) -> Result<(), Refusal> {
         match command {
@@ -309,7 +311,8 @@ impl QueueMachine {
     }
 }
 
-/// The work for a new message. One with a lane, a deduplication id or a delay needs rows of its own.
+/// The work for a new message. One with a lane, a deduplication id or a delay needs rows of its
+/// own.
 fn work_of_sending(message: &NewMessage) -> usize {
     let is_plain =
         message.lanes() == 0 && message.dedup_id.is_empty() && message.delay_ms.unwrap_or(0) == 0;

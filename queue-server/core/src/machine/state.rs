@@ -1,4 +1,5 @@
-//! The parts of the state machine, and how it is rebuilt from its rows, for example when a replica starts.
+//! The parts of the state machine, and how it is rebuilt from its rows, for example when a replica
+//! starts.
 //!
 //! Loading reads no bodies and almost no rows of messages, so it is fast even with a long backlog.
 //! It reads summaries instead: two rows for each page of 4096 messages, one with the positions that
@@ -38,7 +39,8 @@ impl QueueMachine {
         let redrives = Redrives::load(rows)?;
         let migrations = Migrations::load(rows)?;
 
-        // The queues come last, because topics and migrations decide whether a name resolves to a queue.
+        // The queues come last, because topics and migrations decide whether a name resolves to a
+        // queue.
         let queues =
             Queues::load(rows, |id, name| topics.complete_role(id, migrations.role_of(id, name)))?;
         if let Some(id) = migrations.incoming_ids().find(|id| queues.get(*id).is_none()) {

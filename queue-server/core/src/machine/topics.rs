@@ -71,8 +71,9 @@ impl QueueMachine {
         self.topics.subscription_status(&self.queues, queue)
     }
 
-    /// The subscriptions with messages that can be pushed now, unless pushes are suspended after a restore.
-    /// The caller checks that, because the machine learns of a restore only with the first command.
+    /// The subscriptions with messages that can be pushed now, unless pushes are suspended after a
+    /// restore. The caller checks that, because the machine learns of a restore only with the first
+    /// command.
     #[must_use]
     pub fn pushable(&self) -> Vec<PushBacklog> {
         self.topics.pushable(&self.queues)

@@ -1,9 +1,9 @@
 //! The part of a queue that one step of a migration sends, and how the leader selects it.
 //!
-//! A migration moves a queue to another shard in bounded steps, in the order below. At the *cutover*, the
-//! source stops serving the queue (see `phases`). Deduplication ids are listed by their packs (see
-//! `parts::dedup`). The leader reads the bodies and puts them into the batch, because applying a command
-//! cannot read bodies.
+//! A migration moves a queue to another shard in bounded steps, in the order below. At the
+//! *cutover*, the source stops serving the queue (see `phases`). Deduplication ids are listed by
+//! their packs (see `parts::dedup`). The leader reads the bodies and puts them into the batch,
+//! because applying a command cannot read bodies.
 //!
 //! ```text
 //!  dedup ids ──cutover──> received and half messages ──> visible and parked ──> delayed
@@ -113,8 +113,8 @@ impl BatchBuilder<'_, '_> {
         Ok(())
     }
 
-    /// Adds the messages that were received before, because their last consumers can still ack them.
-    /// In a message group, the messages before such a one come first.
+    /// Adds the messages that were received before, because their last consumers can still ack
+    /// them. In a message group, the messages before such a one come first.
     fn add_received_before(&mut self) -> Result<(), StoreFailure> {
         let mut from = 0;
         for seq in received_before(self.queue).take(max_migration_messages()) {

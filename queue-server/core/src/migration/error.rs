@@ -11,7 +11,8 @@ pub(crate) enum RecordDelayed {
     StillArriving,
     /// Another migration of a queue with the same name has to end first.
     OtherMigrationRunning,
-    /// The record is for an unknown queue, and its sender may yet remind this recovered shard of it.
+    /// The record is for an unknown queue, and its sender may yet remind this recovered shard of
+    /// it.
     AwaitingReminder,
 }
 

@@ -65,7 +65,8 @@ impl Migrator<'_> {
         post(peer, MigrationMessage::Reminded {}, rows);
     }
 
-    /// Creates the queue that `from` knows as `target`. If one with its name is here, that gets the messages.
+    /// Creates the queue that `from` knows as `target`. If one with its name is here, that gets the
+    /// messages.
     ///
     /// Errors: another migration of that name must end first. The outbox delivers the record again.
     pub(super) fn on_reminder(

@@ -1,6 +1,6 @@
-//! The source side of a migration, which moves a queue to another shard (see `phases`). The source sends
-//! the queue in bounded steps. At the *cutover* it stops serving the queue, and from then on it redirects
-//! clients to the target.
+//! The source side of a migration, which moves a queue to another shard (see `phases`). The source
+//! sends the queue in bounded steps. At the *cutover* it stops serving the queue, and from then on
+//! it redirects clients to the target.
 //!
 //! Before the cutover, only deduplication ids are sent, and the source keeps its copy of them. Ids
 //! that are stored meanwhile are sent at once. From the cutover on, the source no longer owns the
@@ -240,8 +240,8 @@ impl Migrator<'_> {
         }
     }
 
-    /// Sends the next part of a queue. An obsolete batch does nothing. Afterwards the queue may have been cut
-    /// over, so that it is no longer live.
+    /// Sends the next part of a queue. An obsolete batch does nothing. Afterwards the queue may
+    /// have been cut over, so that it is no longer live.
     pub(crate) fn send_batch(
         &mut self,
         context: &Context,

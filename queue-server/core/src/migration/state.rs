@@ -97,13 +97,14 @@ impl Migrations {
         self.incoming.get(&id).is_some_and(|migration| migration.from == from)
     }
 
-    /// While a queue is being migrated here, the message of a delivery with a lower number may not have arrived.
+    /// While a queue is being migrated here, the message of a delivery with a lower number may not
+    /// have arrived.
     pub(crate) fn awaited_below(&self, id: QueueId) -> Option<DeliveryNumber> {
         Some(self.incoming.get(&id)?.awaited_below)
     }
 
-    /// The id of the queue that the source of a migration knows as `target`. They differ if this shard has
-    /// forgotten the queue, and created it again.
+    /// The id of the queue that the source of a migration knows as `target`. They differ if this
+    /// shard has forgotten the queue, and created it again.
     pub(crate) fn local_id(&self, target: QueueId) -> QueueId {
         let renamed = self.incoming.iter().find(|(_, it)| it.forgotten_id == Some(target));
         renamed.map_or(target, |(id, _)| *id)
@@ -190,7 +191,8 @@ impl<'a> Migrator<'a> {
         Self { migrations, queues }
     }
 
-    /// Stores a migration to another shard. If its name was freed and it has ended, it is deleted instead.
+    /// Stores a migration to another shard. If its name was freed and it has ended, it is deleted
+    /// instead.
     pub(super) fn put_outgoing(&mut self, migration: OutgoingMigration, rows: &mut Rows) {
         self.queues.copy_dedup_ids_to(migration.queue, migration.dedup_copy_target());
         if migration.is_name_freed && !migration.phase.is_running() {
@@ -208,7 +210,8 @@ impl<'a> Migrator<'a> {
         }
     }
 
-    /// Removes the record of the last migration of the queue `name`, or has it removed when the migration ends.
+    /// Removes the record of the last migration of the queue `name`, or has it removed when the
+    /// migration ends.
     pub(crate) fn free_name(&mut self, name: &str, rows: &mut Rows) {
         if let Some(migration) = self.migrations.outgoing.get(name).cloned() {
             self.put_outgoing(OutgoingMigration { is_name_freed: true, ..migration }, rows);
@@ -237,8 +240,8 @@ impl<'a> Migrator<'a> {
         self.queues.remove(now, id, rows);
     }
 
-    /// Corrects the times of migrations after the time was set back, because the last migration of a queue is
-    /// found by its start.
+    /// Corrects the times of migrations after the time was set back, because the last migration of
+    /// a queue is found by its start.
     pub(crate) fn set_time_back(&mut self, now: TimestampMs, set_back: SetBack, rows: &mut Rows) {
         let misdated =
             self.migrations.outgoing.values().filter(|migration| migration.started > now);

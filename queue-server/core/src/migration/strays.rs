@@ -8,12 +8,13 @@
 //!        └───────────── Claim ────────────────────────────> its queue is newer
 //!   migrates the stray <──────────────────────── Arriving ──────┘
 //! ```
-//! The stray must not simply be deleted. Subscriptions and dead-letter policies store the shard of their
-//! queue, so it may have got new messages. They go on to the other queue, and so do its old ones, which
-//! may then be delivered a second time. The stray leaves a redirect, as any migration does.
+//! The stray must not simply be deleted. Subscriptions and dead-letter policies store the shard of
+//! their queue, so it may have got new messages. They go on to the other queue, and so do its old
+//! ones, which may then be delivered a second time. The stray leaves a redirect, as any migration
+//! does.
 //!
-//! Half messages and schedules go along too, unless the stray is an old copy of the other queue. That one
-//! has got them before, and may have settled or deleted them since.
+//! Half messages and schedules go along too, unless the stray is an old copy of the other queue.
+//! That one has got them before, and may have settled or deleted them since.
 //!
 //! Invariant: the queue that was changed later stays. That time only grows, so the two never swap.
 
@@ -53,7 +54,8 @@ impl Migrator<'_> {
 
     /// Asks for the messages of the sender's queue, if that is the stray.
     ///
-    /// Errors: the queue is still arriving from a third shard. The outbox delivers the record again.
+    /// Errors: the queue is still arriving from a third shard. The outbox delivers the record
+    /// again.
     pub(super) fn on_claim(
         &mut self,
         context: &Context,

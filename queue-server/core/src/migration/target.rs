@@ -30,8 +30,8 @@ use crate::queue::state::Queue;
 use crate::shard::outbox::outbox_stream;
 
 impl Migrator<'_> {
-    /// Handles a record of a migration, at its source or its target. Returns the queue that it has deleted,
-    /// if any.
+    /// Handles a record of a migration, at its source or its target. Returns the queue that it has
+    /// deleted, if any.
     ///
     /// Errors: the record has to wait. The outbox then delivers it again.
     pub(crate) fn handle_message(
@@ -86,7 +86,8 @@ impl Migrator<'_> {
         Ok(None)
     }
 
-    /// Creates the queue that the shard `from` wants to migrate here, or tells it why that is not possible.
+    /// Creates the queue that the shard `from` wants to migrate here, or tells it why that is not
+    /// possible.
     fn on_create(
         &mut self,
         context: &Context,
@@ -220,7 +221,8 @@ impl Migrator<'_> {
         let Some(migration) = self.migrations.incoming(target) else { return };
         let Some(queue) = self.queues.live(target) else { return };
 
-        // An open queue has got its schedules before, and may have changed them since. Only a merge adds new ones.
+        // An open queue has got its schedules before, and may have changed them since. Only a merge
+        // adds new ones.
         schedules.retain(|schedule| {
             !migration.is_open
                 || (migration.is_merge && queue.parts().schedules.get(&schedule.name).is_none())
@@ -339,8 +341,8 @@ impl Migrator<'_> {
         // The revision is the version of the location. It must be later than the start of the
         // migration, even if the clock of this shard is behind that of the source.
         let earliest = migration.revision.saturating_add(1);
-        // A forgotten queue may have moved on since. The directory then keeps that location, and has
-        // this queue merged into the other one.
+        // A forgotten queue may have moved on since. The directory then keeps that location, and
+        // has this queue merged into the other one.
         let was_forgotten = migration.forgotten_id.is_some();
         let revision = if was_forgotten { earliest } else { context.now.0.max(earliest) };
         self.queues.observe_revision(revision, rows);

@@ -63,8 +63,8 @@ impl QueueAddress {
     }
 }
 
-/// Checks that `shard` may contain queues: it must not be the shard of the directory, and its number
-/// must fit into a message id. `None`, which means this shard, always passes.
+/// Checks that `shard` may contain queues: it must not be the shard of the directory, and its
+/// number must fit into a message id. `None`, which means this shard, always passes.
 ///
 /// Refuses: `ShardOutOfRange`.
 pub(crate) fn check_shard(shard: Option<ShardId>) -> Result<(), Refusal> {

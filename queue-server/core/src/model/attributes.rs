@@ -28,8 +28,9 @@ use crate::model::metadata::Metadata;
 use crate::model::overrides::{Control, Override};
 use crate::model::refusal::Refusal;
 
-/// Defines [`Attributes`] and [`AttributeChanges`] from a table. A line has the attribute's tag in each of the two,
-/// its name, its type and its default. An optional attribute also names the encoding of its change.
+/// Defines [`Attributes`] and [`AttributeChanges`] from a table. A line has the attribute's tag in
+/// each of the two, its name, its type and its default. An optional attribute also names the
+/// encoding of its change.
 macro_rules! attributes {
     ($(
         $(#[$doc:meta])*
@@ -151,8 +152,8 @@ attributes! {
     (15, 16) max_in_flight: u32 = 0;
     /// The most deliveries in a period.
     (16, 17) max_rate: Rate = Rate::default();
-    /// As `max_in_flight`, for each tenant. A message without a tenant counts for its message group,
-    /// and one without either has no such limit.
+    /// As `max_in_flight`, for each tenant. A message without a tenant counts for its message
+    /// group, and one without either has no such limit.
     (17, 18) tenant_max_in_flight: u32 = 0;
     /// As `max_rate`, for each tenant.
     (18, 19) tenant_max_rate: Rate = Rate::default();
@@ -162,7 +163,8 @@ attributes! {
     (20, 21) is_paused: bool = false;
     /// Who has set the dead-letter policy; see [`crate::Flow::creator`].
     (21, 22) dead_letter_creator: Creator = Creator::default();
-    /// Whether messages are deleted at the end of the retention although there is a dead-letter queue.
+    /// Whether messages are deleted at the end of the retention although there is a dead-letter
+    /// queue.
     (22, 23) drop_expired: bool = false;
     /// See [`crate::Flow::is_paused`].
     (23, 24) is_flow_paused: bool = false;

@@ -1,4 +1,5 @@
-//! The attributes that control delivery: limits, pauses and backoff. `throttle` enforces the limits.
+//! The attributes that control delivery: limits, pauses and backoff. `throttle` enforces the
+//! limits.
 
 use tercet_machine::{Count as _, mix_bits};
 
@@ -58,8 +59,9 @@ impl Backoff {
             || (self.min_ms > 0 && (self.min_ms..=MAX_BACKOFF_MS).contains(&self.max_ms))
     }
 
-    /// The wait after `failures` failed deliveries, from 1 on. It doubles with each failure. Jitter adds up to a
-    /// quarter; at the longest wait it subtracts up to a fifth instead. Units: milliseconds.
+    /// The wait after `failures` failed deliveries, from 1 on. It doubles with each failure. Jitter
+    /// adds up to a quarter; at the longest wait it subtracts up to a fifth instead. Units:
+    /// milliseconds.
     pub(crate) fn wait_ms(self, failures: u32, seed: u64) -> u64 {
         let min = u64::from(self.min_ms);
         let max = u64::from(self.max_ms);

@@ -1,6 +1,8 @@
-//! Flows: the routes by which messages enter a queue, or are pushed to a URL, without a client's call.
+//! Flows: the routes by which messages enter a queue, or are pushed to a URL, without a client's
+//! call.
 //!
-//! Permissions are checked when a flow is made or changed. It outlives its creator, and only a person pauses it.
+//! Permissions are checked when a flow is made or changed. It outlives its creator, and only a
+//! person pauses it.
 
 use core::fmt;
 

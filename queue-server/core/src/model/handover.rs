@@ -27,7 +27,8 @@ pub(crate) struct NewQueueRequest {
     pub(crate) in_flight: u64,
     #[bilrost(8)]
     pub(crate) half_messages: u64,
-    /// See [`crate::model::name_hash::NameHash`]. The rate windows have only the hashes of their tenants.
+    /// See [`crate::model::name_hash::NameHash`]. The rate windows have only the hashes of their
+    /// tenants.
     #[bilrost(9)]
     pub(crate) hash_key: u64,
     /// The time of the source.
@@ -35,7 +36,8 @@ pub(crate) struct NewQueueRequest {
     pub(crate) sent_at: TimestampMs,
 }
 
-/// A queue as it was at the cutover. The source keeps this, because the target may forget the queue.
+/// A queue as it was at the cutover. The source keeps this, because the target may forget the
+/// queue.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct Handover {
     #[bilrost(1)]

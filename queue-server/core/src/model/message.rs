@@ -70,7 +70,8 @@ pub struct MessageRow {
 
 impl Tagged for MessageRow {}
 
-/// For how long a message makes later ones with its unique key duplicates, and what it does to an earlier one.
+/// For how long a message makes later ones with its unique key duplicates, and what it does to an
+/// earlier one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, bilrost::Enumeration)]
 pub enum UniqueMode {
     /// Until a consumer has received it. So a job that is requested while it runs is run again.

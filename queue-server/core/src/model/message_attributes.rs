@@ -9,8 +9,8 @@
 //! shards. They are appended before the command is proposed, not when it is applied,
 //! because a stored body has to be one contiguous slice of its log entry.
 //!
-//! The server then *seals* (encrypts) both together; see [`crate::Command::sealed`]. So a stored body must be
-//! decrypted before it is split.
+//! The server then *seals* (encrypts) both together; see [`crate::Command::sealed`]. So a stored
+//! body must be decrypted before it is split.
 
 use bytes::Bytes;
 use tercet_machine::{Count as _, Layout, Writer};

@@ -81,8 +81,9 @@ impl Override {
         applies_to_tenants && self.tenant.len() <= MAX_TENANT_BYTES
     }
 
-    /// What it counts towards the metadata of its shard. The few overrides of the whole queue count nothing, so
-    /// that the metadata of other queues cannot prevent an operator from pausing this one. Units: bytes.
+    /// What it counts towards the metadata of its shard. The few overrides of the whole queue count
+    /// nothing, so that the metadata of other queues cannot prevent an operator from pausing this
+    /// one. Units: bytes.
     pub(crate) const fn bytes(&self) -> usize {
         if self.tenant.is_empty() {
             0

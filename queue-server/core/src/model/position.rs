@@ -29,7 +29,8 @@ pub(crate) fn lane_start(lane: u32) -> u64 {
     u64::from(lane) << LANE_NUMBER_BITS
 }
 
-/// The first position after a lane. It saturates for the last possible lane, which a caller may name.
+/// The first position after a lane. It saturates for the last possible lane, which a caller may
+/// name.
 pub(crate) fn lane_end(lane: u32) -> u64 {
     lane_start(lane).saturating_add(1 << LANE_NUMBER_BITS)
 }

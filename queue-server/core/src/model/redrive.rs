@@ -101,8 +101,8 @@ pub struct RedriveFilter {
 }
 
 impl RedriveFilter {
-    /// Whether messages in backoff match too. An operator who clears out a tenant or a group means those as
-    /// well, and one of them may be what blocks the group.
+    /// Whether messages in backoff match too. An operator who clears out a tenant or a group means
+    /// those as well, and one of them may be what blocks the group.
     pub(crate) const fn includes_parked(&self) -> bool {
         self.tenant.is_some() || self.group.is_some()
     }
@@ -177,7 +177,8 @@ pub struct RedriveJob {
     /// Once it is done: messages that it could not scan, because they were delayed or in flight.
     #[bilrost(16)]
     pub left_invisible: u64,
-    /// Once it is done: visible messages that remain although it has no filter. Most have no origin.
+    /// Once it is done: visible messages that remain although it has no filter. Most have no
+    /// origin.
     #[bilrost(17)]
     pub left_visible: u64,
     /// The messages that it could not scan at the start, because they were invisible.

@@ -51,7 +51,8 @@ pub enum Reply {
         /// The messages, in the order of delivery.
         #[bilrost(tag(1), encoding(Runs))]
         deliveries: Vec<LeasedMessage>,
-        /// Whether the receive has also skipped a message that has used up its attempts, and is a dead letter now.
+        /// Whether the receive has also skipped a message that has used up its attempts, and is a
+        /// dead letter now.
         #[bilrost(2)]
         has_passed_over: bool,
     },

@@ -1,7 +1,7 @@
 //! Run-length encoding of the lists in commands and replies.
 //!
-//! The leases of a batch differ only by consecutive numbers, and so do their receipts. The log and the cached replies
-//! store such a *run* as its first item, and the number of items that follow it.
+//! The leases of a batch differ only by consecutive numbers, and so do their receipts. The log and
+//! the cached replies store such a *run* as its first item, and the number of items that follow it.
 
 use bilrost::DecodeErrorKind;
 use bilrost::encoding::{EmptyState, ForOverwrite, GeneralPacked, Proxiable};
@@ -18,7 +18,8 @@ pub trait RunItem: Copy + PartialEq {
 
 /// The encoding of a `Vec` of [`RunItem`]s.
 ///
-/// Invariant: only the first [`MAX_BATCH`] items form runs, so a few bytes never decode to a long list.
+/// Invariant: only the first [`MAX_BATCH`] items form runs, so a few bytes never decode to a long
+/// list.
 #[derive(Debug)]
 pub struct Runs;
 

@@ -39,8 +39,8 @@ pub struct Schedule {
     /// Rises whenever the schedule is replaced or has sent. The state machine sets it.
     #[bilrost(9)]
     pub revision: u64,
-    /// It was overdue after a jump of the time, and is suspended until an operator resumes it. The state machine
-    /// sets this.
+    /// It was overdue after a jump of the time, and is suspended until an operator resumes it. The
+    /// state machine sets this.
     #[bilrost(10)]
     pub is_suspended: bool,
     /// The time was set back, so `next` is only when the real due time is computed again. The state

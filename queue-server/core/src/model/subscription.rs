@@ -32,8 +32,8 @@ pub enum SubscriptionEndpoint {
     /// To a URL. The server receives from the subscription's queue and pushes the messages.
     #[bilrost(tag(2), message)]
     Http {
-        /// Starts with `http://` or `https://` and contains no spaces. The server stores only the host and a
-        /// keyed hash here; see [`SubscriptionAttributes::sealed_url`].
+        /// Starts with `http://` or `https://` and contains no spaces. The server stores only the
+        /// host and a keyed hash here; see [`SubscriptionAttributes::sealed_url`].
         #[bilrost(1)]
         url: String,
     },
@@ -125,8 +125,8 @@ pub struct SubscriptionAttributes {
     /// See [`crate::Flow::creator`].
     #[bilrost(12)]
     pub creator: Creator,
-    /// Set for a *guest*, a subscriber who does not manage the topic: a name or pattern within the guest's team.
-    /// It is empty if the guest has none.
+    /// Set for a *guest*, a subscriber who does not manage the topic: a name or pattern within the
+    /// guest's team. It is empty if the guest has none.
     #[bilrost(13)]
     pub guest_team: Option<String>,
     /// Who has last changed its dead-letter queue. Empty if nobody has.
@@ -325,8 +325,9 @@ impl SubscriptionAttributes {
             return Err(Refusal::EndpointInvalid);
         }
 
-        // A FIFO queue needs a message group. Only the copies from a FIFO topic to a FIFO queue have one, so no
-        // others can go to a FIFO dead-letter queue. A FIFO topic delivers only to queues.
+        // A FIFO queue needs a message group. Only the copies from a FIFO topic to a FIFO queue
+        // have one, so no others can go to a FIFO dead-letter queue. A FIFO topic delivers only to
+        // queues.
         let has_fifo_dead_letters =
             self.dead_letter.as_ref().is_some_and(|address| is_fifo(&address.queue));
         let is_compatible = match &self.endpoint {

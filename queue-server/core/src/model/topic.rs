@@ -113,8 +113,8 @@ pub(crate) struct TopicDefinition {
     pub(crate) created: TimestampMs,
     #[bilrost(4)]
     pub(crate) modified: TimestampMs,
-    /// Rises whenever one of its subscriptions is added, changed or removed. It starts at the time of
-    /// the creation, so a later topic with the same id does not repeat one.
+    /// Rises whenever one of its subscriptions is added, changed or removed. It starts at the time
+    /// of the creation, so a later topic with the same id does not repeat one.
     #[bilrost(5)]
     pub(crate) revision: u64,
 }

@@ -8,8 +8,9 @@ macro_rules! totals {
     ($($(#[$doc:meta])* $tag:literal => $name:ident,)*) => {
         /// Totals since a queue was created. Units: messages.
         ///
-        /// Invariant: [`Self::entered`] = the stored messages + [`Self::left`] for all reasons. Messages that
-        /// a migration has yet to bring count as stored. Those that are retained for a rewind have left.
+        /// Invariant: [`Self::entered`] = the stored messages + [`Self::left`] for all reasons.
+        /// Messages that a migration has yet to bring count as stored. Those that are retained for
+        /// a rewind have left.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
         pub struct QueueTotals {
             $($(#[$doc])* #[bilrost($tag)] pub $name: u64,)*
@@ -63,7 +64,8 @@ totals! {
     16 => given_up,
     /// Moved by a redrive, or by their ids.
     17 => redriven,
-    /// FIFO sequence numbers that no message has got, because a restore or a recovery has skipped them.
+    /// FIFO sequence numbers that no message has got, because a restore or a recovery has skipped
+    /// them.
     18 => skipped_sequences,
     /// Deleted by an operator.
     19 => deleted,
@@ -74,12 +76,13 @@ totals! {
 }
 
 impl QueueTotals {
-    /// Adds the totals that a migration brings. A record from another shard may contain any number, so
-    /// the sums are clamped. After that, they are safe to use with `Count`.
+    /// Adds the totals that a migration brings. A record from another shard may contain any number,
+    /// so the sums are clamped. After that, they are safe to use with `Count`.
     pub(crate) fn add_migrated(&mut self, source: &Self) {
         let sum = self.saturating_add(source);
 
-        // The skipped sequence numbers follow from the time, and must never go back. They always saturate.
+        // The skipped sequence numbers follow from the time, and must never go back. They always
+        // saturate.
         let skipped_sequences = sum.skipped_sequences;
         *self = Self { skipped_sequences, ..sum.clamp_each(MAX_MIGRATED_TOTAL) };
     }

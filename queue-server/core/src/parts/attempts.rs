@@ -1,7 +1,8 @@
 //! The delivery attempts of the messages that were received before, and are ready or parked now.
 //! Those of a message in flight are stored in its lease.
 //!
-//! Each has a row. A receive reads no rows, so they are also in memory, in about fifteen bytes each.
+//! Each has a row. A receive reads no rows, so they are also in memory, in about fifteen bytes
+//! each.
 
 use tercet_machine::{Layout as _, Rows, TimestampMs};
 

@@ -1,8 +1,8 @@
 //! What is in flight: which messages are leased, by which deliveries, and until when.
 //!
-//! A *lease* keeps a message invisible until a deadline. Usually it belongs to a consumer, and the number of
-//! the delivery is the consumer's receipt. Otherwise the message is *in transit* to another shard (see
-//! `transfer::remote`), and the receipt is not valid.
+//! A *lease* keeps a message invisible until a deadline. Usually it belongs to a consumer, and the
+//! number of the delivery is the consumer's receipt. Otherwise the message is *in transit* to
+//! another shard (see `transfer::remote`), and the receipt is not valid.
 //!
 //! The leases of up to 32 consecutive delivery numbers share a row, which is called a pack:
 //!
@@ -36,8 +36,9 @@ pub(crate) struct Lease {
     pub(crate) seq: u64,
     pub(crate) deadline: TimestampMs,
     pub(crate) attempts: DeliveryAttempts,
-    /// Time from the receive to the deadline, if a consumer has the lease. In transit it is the number
-    /// of the target's shard, or `DOUBTFUL_TRANSIT_MS` if the answer may have been lost in a recovery.
+    /// Time from the receive to the deadline, if a consumer has the lease. In transit it is the
+    /// number of the target's shard, or `DOUBTFUL_TRANSIT_MS` if the answer may have been lost in a
+    /// recovery.
     pub(crate) length_ms: u32,
     /// The message was sent to another shard, which has not answered yet. Its body is not stored
     /// here.
@@ -126,8 +127,8 @@ pub(crate) struct Leases {
     len: u64,
     /// The positions of the messages in transit.
     in_transit: BTreeSet<u64>,
-    /// The deliveries of the messages that have a message group, by position. Empty unless the queue
-    /// has group batches (see `group_batches`).
+    /// The deliveries of the messages that have a message group, by position. Empty unless the
+    /// queue has group batches (see `group_batches`).
     in_batches: BTreeMap<u64, DeliveryNumber>,
     /// Packs that have a row.
     packs: BTreeSet<u64>,
@@ -245,8 +246,8 @@ impl Leases {
         }
     }
 
-    /// Takes the deliveries of `part` out of their run, and marks their packs as changed. Returns the first
-    /// of their leases, if they have any.
+    /// Takes the deliveries of `part` out of their run, and marks their packs as changed. Returns
+    /// the first of their leases, if they have any.
     fn cut(&mut self, part: LeaseRun) -> Option<Lease> {
         self.dirty_packs.extend(pack_of(part.delivery.0)..=pack_of(part.end().0.saturating_sub(1)));
         let whole = self.run_around(part.delivery)?;
@@ -326,8 +327,9 @@ impl Leases {
 
     /// Up to `count` leases that have ended at `now`, with their positions, the earliest first.
     ///
-    /// If there are more, one tenant's burst must not delay the others. So half of the result is reserved
-    /// for the first few leases of each lane, and a quarter for those that have ended last.
+    /// If there are more, one tenant's burst must not delay the others. So half of the result is
+    /// reserved for the first few leases of each lane, and a quarter for those that have ended
+    /// last.
     pub(crate) fn list_due(&self, now: TimestampMs, count: usize) -> Vec<(DeliveryNumber, u64)> {
         let due = self.by_deadline.range(..=(now, DeliveryNumber(u64::MAX)));
         let due = due.filter_map(|(_, first)| self.runs.get(first)).flat_map(|run| run.iter());

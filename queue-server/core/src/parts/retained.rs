@@ -11,8 +11,8 @@
 //! tracked for each *lane*, an ordered list of messages (see `lanes`). Each lane has a *floor*, a
 //! position below which its retained messages count as deleted. Disabling the rewind, a purge and
 //! the age limit drop any number of them at once by raising the floor. The messages below it are
-//! *stale*, and are erased later in small steps. To drop those of all lanes, a new generation starts, as
-//! in `lane_table`.
+//! *stale*, and are erased later in small steps. To drop those of all lanes, a new generation
+//! starts, as in `lane_table`.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +51,8 @@ pub(crate) struct RetainedLane {
 impl Tagged for RetainedLane {}
 
 impl RetainedLane {
-    /// The key of this lane in [`RetainedMessages::by_age`], if it has messages that can be restored.
+    /// The key of this lane in [`RetainedMessages::by_age`], if it has messages that can be
+    /// restored.
     fn age_key(self, lane: u32) -> Option<[u64; 2]> {
         if self.len == 0 {
             return None;

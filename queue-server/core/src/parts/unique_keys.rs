@@ -1,9 +1,9 @@
-//! Unique keys, and the message that each belongs to. `queue::duplicates` decides whether that message
-//! still makes a new one with its key a duplicate.
+//! Unique keys, and the message that each belongs to. `queue::duplicates` decides whether that
+//! message still makes a new one with its key a duplicate.
 //!
-//! A send reads no rows, so the keys are in memory, as hashes. Each takes about as much memory as a lane,
-//! and counts as one. A purge starts a new generation; the keys of earlier ones match nothing, and
-//! are removed with their messages.
+//! A send reads no rows, so the keys are in memory, as hashes. Each takes about as much memory as a
+//! lane, and counts as one. A purge starts a new generation; the keys of earlier ones match
+//! nothing, and are removed with their messages.
 
 use tercet_machine::{Layout, Rows, Tagged, TimestampMs};
 
@@ -66,9 +66,9 @@ pub(crate) struct KeyOwner {
 }
 
 impl KeyOwner {
-    /// Whether `message`, which has arrived at a new place, takes the key over from this owner. That is so if it
-    /// is the owner, or has replaced the owner. During a migration, a replaced message that is still in flight
-    /// may get the key here first.
+    /// Whether `message`, which has arrived at a new place, takes the key over from this owner.
+    /// That is so if it is the owner, or has replaced the owner. During a migration, a replaced
+    /// message that is still in flight may get the key here first.
     pub(crate) fn yields_to(&self, message: &MessageRow) -> bool {
         let has_replaced = message.unique_mode == UniqueMode::Replace
             && self.is_until_deleted

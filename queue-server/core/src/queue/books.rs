@@ -25,14 +25,15 @@ impl Queue {
         }
     }
 
-    /// How many messages have expired or were given up in a row, unless the last one was long before `now`.
+    /// How many messages have expired or were given up in a row, unless the last one was long
+    /// before `now`.
     pub(crate) fn recently_expired(&self, now: TimestampMs) -> u64 {
         let is_recent = now.since(self.counters.last_expiry) < RECENT_EXPIRY_MS;
         if is_recent { self.counters.recently_expired } else { 0 }
     }
 
-    /// Call this when a migration has brought all messages. If one of its shards was recovered meanwhile, some
-    /// are lost, or have come without their totals.
+    /// Call this when a migration has brought all messages. If one of its shards was recovered
+    /// meanwhile, some are lost, or have come without their totals.
     pub(super) fn book_migration_difference(&mut self, now: TimestampMs) {
         let entered = self.counters.totals.entered();
         let accounted_for = self.accounted_for();
@@ -43,8 +44,8 @@ impl Queue {
         self.counters.totals.arrived.increase(unannounced);
     }
 
-    /// The messages that are stored here or have left. That equals those that came in, except during a
-    /// migration.
+    /// The messages that are stored here or have left. That equals those that came in, except
+    /// during a migration.
     pub(crate) fn accounted_for(&self) -> u64 {
         let left = Departure::ALL.map(|reason| self.counters.totals.left(reason));
         left.into_iter().fold(self.count(), u64::plus)

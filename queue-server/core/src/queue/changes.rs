@@ -1,4 +1,5 @@
-//! Deletes or retries one message for an operator, in whatever state it is. See `history::change_message`.
+//! Deletes or retries one message for an operator, in whatever state it is. See
+//! `history::change_message`.
 
 use tercet_machine::{Rows, TimestampMs};
 
@@ -75,8 +76,8 @@ impl Queue {
         self.count_deletion(now, row.id, rows);
     }
 
-    /// Makes a message visible now. One that has used up its attempts starts again, or it would not be
-    /// delivered.
+    /// Makes a message visible now. One that has used up its attempts starts again, or it would not
+    /// be delivered.
     pub(crate) fn retry_found(
         &mut self,
         now: TimestampMs,

@@ -1,4 +1,5 @@
-//! Which messages of a queue are dead letters, and when they are tried. `transfer::dead_letter` moves them.
+//! Which messages of a queue are dead letters, and when they are tried. `transfer::dead_letter`
+//! moves them.
 
 use tercet_machine::{Rows, TimestampMs};
 
@@ -75,7 +76,8 @@ impl Queue {
     /// which starts that time again.
     pub(crate) fn postpone_dead_letters(&mut self, now: TimestampMs) {
         let counters = &mut self.counters;
-        // All messages that were in transit at the first rejection come back, too. They cause one retry.
+        // All messages that were in transit at the first rejection come back, too. They cause one
+        // retry.
         if counters.dead_letter_retry_at > now {
             return;
         }
@@ -109,7 +111,8 @@ impl Queue {
         self.record_event(NewEvent::new(now, id, EventKind::DeadLetterBlocked, retry_at.0), rows);
     }
 
-    /// Whether the flow is not paused, and the limits on messages in transit allow another dead letter.
+    /// Whether the flow is not paused, and the limits on messages in transit allow another dead
+    /// letter.
     pub(crate) fn can_send_dead_letter(&self) -> bool {
         !self.definition.attributes.is_flow_paused
             && self.has_transit_capacity(self.counters.dead_letter_blocked.is_some())
@@ -123,8 +126,9 @@ impl Queue {
         Some(self.counters.dead_letter_retry_at)
     }
 
-    /// The lanes whose visible messages may become dead letters by age, the oldest first. A message group waits
-    /// for its message in flight, so that it arrives in order, unless the wait could let it expire.
+    /// The lanes whose visible messages may become dead letters by age, the oldest first. A message
+    /// group waits for its message in flight, so that it arrives in order, unless the wait could
+    /// let it expire.
     pub(crate) fn lanes_for_dead_letters(
         &self,
     ) -> Box<dyn Iterator<Item = (TimestampMs, u32)> + '_> {

@@ -81,8 +81,8 @@ impl Queue {
         all.filter_map(|(kind, due)| Some((kind, due?)))
     }
 
-    /// When the next pack of deduplication ids is deleted. A queue that was cut over keeps them until it is
-    /// deleted.
+    /// When the next pack of deduplication ids is deleted. A queue that was cut over keeps them
+    /// until it is deleted.
     fn next_dedup_pack_end(&self) -> Option<TimestampMs> {
         let end = self.dedup.next_pack_end()?;
         if self.definition.is_deleted {
@@ -111,7 +111,8 @@ impl Queue {
         timers.into_iter().chain(schedules).flatten().min()
     }
 
-    /// Whether a tick has yet to end a lease or a backoff that was over at `now`, or to move a dead letter.
+    /// Whether a tick has yet to end a lease or a backoff that was over at `now`, or to move a dead
+    /// letter.
     pub(crate) fn has_due_lease(&self, now: TimestampMs) -> bool {
         let times = [
             self.leases.first_deadline(),

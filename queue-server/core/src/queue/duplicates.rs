@@ -1,5 +1,5 @@
-//! Recognises repeated messages and requests: by deduplication ids and idempotency keys (`dedup`), and
-//! by `unique_keys`.
+//! Recognises repeated messages and requests: by deduplication ids and idempotency keys (`dedup`),
+//! and by `unique_keys`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -157,7 +157,8 @@ impl Queue {
         Some([self.lanes.generation().into(), hash.high.into(), hash.low])
     }
 
-    /// The message that owns this unique key, so that no other one with it is stored. An empty key has no owner.
+    /// The message that owns this unique key, so that no other one with it is stored. An empty key
+    /// has no owner.
     fn owner_of_key(&self, key: &str) -> Option<KeyOwner> {
         self.unique_keys
             .owner_of_key(self.hashed_key(key)?)
@@ -202,8 +203,8 @@ impl Queue {
     }
 
     /// The message of which a published one is a duplicate by its unique key. Copies may overtake
-    /// each other, so none replaces a message that was sent later. One that seems to be from the future
-    /// was sent before the time was set back.
+    /// each other, so none replaces a message that was sent later. One that seems to be from the
+    /// future was sent before the time was set back.
     pub(super) fn original_of_copy(&self, copy: &MessageRow, now: TimestampMs) -> Option<Accepted> {
         let owner = self.owner_of_key(&copy.unique_key)?.message;
         let is_later = copy.sent < owner.sent && owner.sent <= now.plus(MAX_CLOCK_SKEW_MS);
@@ -256,8 +257,8 @@ impl Queue {
         self.record_event(NewEvent::new(now, id, EventKind::Deleted, 0), rows);
     }
 
-    /// Records the new place of a message with its unique key, unless another message owns the key. A
-    /// dead letter has no key, and a forwarded copy claims its key only in the endpoint queue.
+    /// Records the new place of a message with its unique key, unless another message owns the key.
+    /// A dead letter has no key, and a forwarded copy claims its key only in the endpoint queue.
     pub(super) fn claim_unique_key(
         &mut self,
         message: &MessageRow,

@@ -60,8 +60,8 @@ impl Queue {
     }
 
     /// Whether a message with these attempts moves when its lease ends. If receives are counted, a
-    /// lease is followed by a receive that passes the message over, as at AWS. A queue with a backoff
-    /// does not wait for that.
+    /// lease is followed by a receive that passes the message over, as at AWS. A queue with a
+    /// backoff does not wait for that.
     pub(super) fn moves_after_lease(&self, attempts: &DeliveryAttempts) -> bool {
         let attributes = &self.definition.attributes;
         self.has_exhausted_attempts(attempts)
@@ -86,7 +86,8 @@ impl Queue {
         }
     }
 
-    /// Whether any message may be waiting for the dead-letter queue, or will be by the next attempt.
+    /// Whether any message may be waiting for the dead-letter queue, or will be by the next
+    /// attempt.
     pub(super) fn may_have_dead_letters(&self) -> bool {
         let counts_age = self.definition.attributes.dead_letter_age_ms().is_some();
         self.waiting.parked.dead_letters() > 0
@@ -124,8 +125,8 @@ impl Queue {
     }
 
     /// Why a message with these attempts is a dead letter. Normally this is `count`, the criterion
-    /// of the dead-letter policy. A message that a subscription gives up is `Failed`, even if the policy
-    /// counts something else.
+    /// of the dead-letter policy. A message that a subscription gives up is `Failed`, even if the
+    /// policy counts something else.
     pub(crate) fn dead_letter_reason(
         &self,
         attempts: &DeliveryAttempts,

@@ -6,9 +6,10 @@
 //!                       can be received │ wait for the first leased message
 //! ```
 //!
-//! A message is delivered if no earlier one of its message group is leased or parked. Each message group has
-//! a *lane*, its ordered list of messages (see `lanes`). The lane stores how many of its messages
-//! can be delivered. That number is recomputed after each command for the lanes that have changed.
+//! A message is delivered if no earlier one of its message group is leased or parked. Each message
+//! group has a *lane*, its ordered list of messages (see `lanes`). The lane stores how many of its
+//! messages can be delivered. That number is recomputed after each command for the lanes that have
+//! changed.
 
 use crate::model::position::lane_of;
 use crate::queue::state::Queue;
@@ -45,8 +46,8 @@ impl Queue {
         }
     }
 
-    /// How many messages of a message group come before its first leased or parked one. It is 0 for a lane
-    /// without leased messages, which needs no such limit.
+    /// How many messages of a message group come before its first leased or parked one. It is 0 for
+    /// a lane without leased messages, which needs no such limit.
     fn deliverable_in_batch(&self, lane: u32) -> u64 {
         let Some(state) = self.lanes.get(lane) else { return 0 };
         if !self.lanes.has_batches() || state.leased == 0 || !state.name.has_group() {

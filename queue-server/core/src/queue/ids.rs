@@ -1,7 +1,8 @@
 //! The counters from which a queue builds message ids, receipts and FIFO sequence numbers.
 //!
-//! The shard assigns the ranges of message ids (see `shard::id_pool`). After a restore or a recovery, each
-//! counter skips the values that the lost log entries may have used (see `shard::resume`).
+//! The shard assigns the ranges of message ids (see `shard::id_pool`). After a restore or a
+//! recovery, each counter skips the values that the lost log entries may have used (see
+//! `shard::resume`).
 
 use tercet_machine::{ShardId, TimestampMs};
 
@@ -80,8 +81,9 @@ impl Queue {
         self.counters.next_message = count.saturating_add(1);
     }
 
-    /// A message counter beyond every value that the lost entries of `age_ms` may have used. Returns `None` if
-    /// the present range is too small for that, so that the queue needs a new one.
+    /// A message counter beyond every value that the lost entries of `age_ms` may have used.
+    /// Returns `None` if the present range is too small for that, so that the queue needs a new
+    /// one.
     pub(crate) fn message_count_after_loss(&self, age_ms: u64) -> Option<u64> {
         let count = self.counters.next_message;
         if is_pooled(count) || count > MAX_MESSAGE_COUNT / 2 {

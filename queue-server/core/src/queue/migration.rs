@@ -1,5 +1,5 @@
-//! What a queue does while it migrates to another shard: the source gives up its messages, and the target
-//! stores them in their former states. The module `migration` has the protocol.
+//! What a queue does while it migrates to another shard: the source gives up its messages, and the
+//! target stores them in their former states. The module `migration` has the protocol.
 
 use bytes::Bytes;
 use tercet_machine::{Layout as _, Rows, TimestampMs};
@@ -145,8 +145,8 @@ impl<'a> MigrationTarget<'a> {
         Self { queue }
     }
 
-    /// Makes a new, empty queue the target of a migration, with the creation time and the hash key of its
-    /// source.
+    /// Makes a new, empty queue the target of a migration, with the creation time and the hash key
+    /// of its source.
     pub(crate) fn initialize(
         &mut self,
         created: TimestampMs,
@@ -165,13 +165,14 @@ impl<'a> MigrationTarget<'a> {
         queue.apply_limits();
     }
 
-    /// From now on, new messages of a message group wait behind those that a migration has yet to bring.
+    /// From now on, new messages of a message group wait behind those that a migration has yet to
+    /// bring.
     pub(crate) fn begin_arrival(&mut self) {
         self.queue.lanes.begin_arrival();
     }
 
-    /// As [`Self::begin_arrival`], for a queue that this shard has forgotten in a recovery. `next_delivery`
-    /// is the delivery counter at the cutover.
+    /// As [`Self::begin_arrival`], for a queue that this shard has forgotten in a recovery.
+    /// `next_delivery` is the delivery counter at the cutover.
     pub(crate) fn begin_arrival_again(&mut self, next_delivery: u64, now: TimestampMs) {
         let queue = &mut *self.queue;
         queue.lanes.begin_arrival();

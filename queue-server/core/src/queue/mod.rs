@@ -1,10 +1,12 @@
 //! One queue: its `parts`, and the operations that combine them. It knows of no other queue.
 //!
-//! The fields of [`state::Queue`] are visible only in this module, and so are the steps that leave a message
-//! between two states. The layers above call whole operations, after which each message is in exactly one
-//! state and the books balance. Their queries may read the parts through [`state::QueueParts`].
+//! The fields of [`state::Queue`] are visible only in this module, and so are the steps that leave
+//! a message between two states. The layers above call whole operations, after which each message
+//! is in exactly one state and the books balance. Their queries may read the parts through
+//! [`state::QueueParts`].
 //!
-//! The commands of clients are methods of the queue. Each other subject has a small interface of its own:
+//! The commands of clients are methods of the queue. Each other subject has a small interface of
+//! its own:
 //!
 //! | subject | changes a queue through |
 //! |---|---|

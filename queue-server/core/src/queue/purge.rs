@@ -1,7 +1,7 @@
 //! Purges a queue in two phases. The command *drops* the messages: it only marks them as deleted,
-//! by raising the floor of each lane (see `lanes` and `lane_table`). Later ticks *erase* the rows and
-//! bodies of these *stale* messages in small steps (see `tick_work`). So the command does not visit
-//! each message or lane, only the leases and half messages.
+//! by raising the floor of each lane (see `lanes` and `lane_table`). Later ticks *erase* the rows
+//! and bodies of these *stale* messages in small steps (see `tick_work`). So the command does not
+//! visit each message or lane, only the leases and half messages.
 
 use tercet_machine::{Count as _, Rows, TimestampMs};
 

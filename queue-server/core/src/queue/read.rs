@@ -1,5 +1,5 @@
-//! Reads the messages of a queue from the store, for queries. `apply` cannot use this: it reads only
-//! prefetched rows.
+//! Reads the messages of a queue from the store, for queries. `apply` cannot use this: it reads
+//! only prefetched rows.
 //!
 //! Each function fails if the store fails, or if a row is damaged.
 
@@ -65,7 +65,8 @@ impl Queue {
     /// Whether the message of a delivery is still in the queue, in whatever state.
     pub(crate) fn still_has(&self, delivery: &LeasedMessage) -> bool {
         let seq = delivery.seq;
-        // The delivery may be of a deleted queue with the same name, whose positions are used again.
+        // The delivery may be of a deleted queue with the same name, whose positions are used
+        // again.
         if self.index.find_id(seq) != Some(delivery.id) {
             return false;
         }

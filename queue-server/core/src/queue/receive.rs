@@ -142,9 +142,9 @@ impl Queue {
         Reply::Received { deliveries, has_passed_over: false }
     }
 
-    /// The leases of an earlier receive with the same idempotency key, up to the first that was ended
-    /// or changed since, or whose message was purged or has expired. The leader ends the last ones if
-    /// their messages do not fit into its reply. Returns `None` if no lease is left.
+    /// The leases of an earlier receive with the same idempotency key, up to the first that was
+    /// ended or changed since, or whose message was purged or has expired. The leader ends the last
+    /// ones if their messages do not fit into its reply. Returns `None` if no lease is left.
     pub(super) fn unchanged_leases(
         &self,
         first_result: &FirstResult,

@@ -89,7 +89,8 @@ pub(crate) struct QueueCounters {
     /// The messages that had expired until then, since the last gap of `RECENT_EXPIRY_MS`.
     #[bilrost(12)]
     pub(crate) recently_expired: u64,
-    /// Whether a message that has expired in another queue has arrived since this one was last empty.
+    /// Whether a message that has expired in another queue has arrived since this one was last
+    /// empty.
     #[bilrost(13)]
     pub(crate) has_expired_arrivals: bool,
 }

@@ -105,8 +105,8 @@ impl SendOutcome {
 }
 
 impl Queue {
-    /// For the refusals, see [`crate::Command::Send`] and [`crate::Command::SendWithKey`]. `capacity`
-    /// is what is left of the limits of the shard.
+    /// For the refusals, see [`crate::Command::Send`] and [`crate::Command::SendWithKey`].
+    /// `capacity` is what is left of the limits of the shard.
     pub(crate) fn send(
         &mut self,
         context: &Context,
@@ -149,8 +149,8 @@ impl Queue {
         self.check_half_messages(&new_messages, capacity.half_messages)
     }
 
-    /// Stores the messages that are not duplicates. Neighbours that go to the same lane at the same time
-    /// form a *run*, which is enqueued in one step.
+    /// Stores the messages that are not duplicates. Neighbours that go to the same lane at the same
+    /// time form a *run*, which is enqueued in one step.
     fn store_all(
         &mut self,
         context: &Context,
@@ -205,8 +205,8 @@ impl Queue {
         self.add_half_message(&row, first_check_s, rows);
     }
 
-    /// Enqueues the messages of `run`, and empties it. Returns the position of the first, or `None` if
-    /// they are delayed.
+    /// Enqueues the messages of `run`, and empties it. Returns the position of the first, or `None`
+    /// if they are delayed.
     fn end_run(
         &mut self,
         run: &mut PerMessage<MessageRow>,
@@ -219,8 +219,8 @@ impl Queue {
         NonZeroU64::new(seq)
     }
 
-    /// Stores the copy of a published message under a new id. Returns its position and its row, or `None` if
-    /// its unique key is taken.
+    /// Stores the copy of a published message under a new id. Returns its position and its row, or
+    /// `None` if its unique key is taken.
     pub(crate) fn add_copy(
         &mut self,
         context: &Context,
@@ -309,12 +309,12 @@ impl Queue {
         row
     }
 
-    /// Adds messages that were sent, published, dead-lettered or redriven, and records `event` for each.
-    /// Without `delay_ms` they get the delay of the queue. Returns the position of the first, or 0 if they
-    /// are delayed.
+    /// Adds messages that were sent, published, dead-lettered or redriven, and records `event` for
+    /// each. Without `delay_ms` they get the delay of the queue. Returns the position of the first,
+    /// or 0 if they are delayed.
     ///
-    /// Invariant: they have consecutive ids, and one lane and delivery time. The caller has checked the
-    /// limits on lanes.
+    /// Invariant: they have consecutive ids, and one lane and delivery time. The caller has checked
+    /// the limits on lanes.
     pub(super) fn enqueue(
         &mut self,
         run: &mut [MessageRow],
@@ -326,7 +326,8 @@ impl Queue {
         let first = run.first().expect("a run has a message");
 
         let mut delay_ms = self.delay_ms(delay_ms);
-        // The delivery time of a forwarded copy applies in the endpoint queue, and a dead letter ignores it.
+        // The delivery time of a forwarded copy applies in the endpoint queue, and a dead letter
+        // ignores it.
         if self.kind != QueueKind::Forwarded
             && first.origin.as_ref().is_none_or(|it| it.is_redriven || it.reason.is_none())
         {
@@ -419,8 +420,8 @@ impl Queue {
         Ok(())
     }
 
-    /// Checks the limit on lanes. `new_messages` are those that are not duplicates, and `free_lanes` is
-    /// how many lanes the shard may still create.
+    /// Checks the limit on lanes. `new_messages` are those that are not duplicates, and
+    /// `free_lanes` is how many lanes the shard may still create.
     fn check_lanes(&self, new_messages: &[&NewMessage], free_lanes: u64) -> Result<(), Refusal> {
         let names = new_messages.iter().filter(|message| message.needs_own_lane()).map(|message| {
             let name = self.lanes.name(message.priority, &message.tenant, &message.group);
@@ -469,7 +470,8 @@ impl Queue {
     }
 }
 
-/// Whether two messages go to the same lane at the same time. One with a unique key may replace the other.
+/// Whether two messages go to the same lane at the same time. One with a unique key may replace the
+/// other.
 fn have_same_fate(message: &NewMessage, next: &NewMessage) -> bool {
     // Comparing two empty strings is slow in glibc, because their pointers dangle.
     let have_default_lane = !message.needs_own_lane() && !next.needs_own_lane();

@@ -13,8 +13,8 @@ use crate::queue::state::Queue;
 use crate::storage::keys;
 
 impl Queue {
-    /// Creates an empty queue, and writes its definition. `next_message` is the first value of the counter from
-    /// which it builds message ids.
+    /// Creates an empty queue, and writes its definition. `next_message` is the first value of the
+    /// counter from which it builds message ids.
     pub(crate) fn create(
         context: &Context,
         id: QueueId,
@@ -44,8 +44,8 @@ impl Queue {
         rows.put(keys::definition(self.id), self.definition.to_bytes());
     }
 
-    /// Checks that the messages which are in the queue now allow a change to `new`. Refuses: `TooManyLeased`,
-    /// `TransactionsUndecided`.
+    /// Checks that the messages which are in the queue now allow a change to `new`. Refuses:
+    /// `TooManyLeased`, `TransactionsUndecided`.
     pub(crate) fn check_attribute_change(&self, new: &Attributes) -> Result<(), Refusal> {
         let old = &self.definition.attributes;
 
@@ -92,16 +92,16 @@ impl Queue {
         self.apply_group_batches();
     }
 
-    /// Replaces the attributes, without adapting any other state. The queues of topics and subscriptions
-    /// use this.
+    /// Replaces the attributes, without adapting any other state. The queues of topics and
+    /// subscriptions use this.
     pub(crate) fn redefine(&mut self, now: TimestampMs, attributes: Attributes, rows: &mut Rows) {
         self.definition.attributes = attributes;
         self.definition.modified = now;
         self.write_definition(rows);
     }
 
-    /// Sets what the queue is used for, and when its subscription ends, if it has one. Both are stored in
-    /// the row of the topic or subscription.
+    /// Sets what the queue is used for, and when its subscription ends, if it has one. Both are
+    /// stored in the row of the topic or subscription.
     pub(crate) const fn set_kind(&mut self, kind: QueueKind, end: Option<SubscriptionEnd>) {
         self.kind = kind;
         self.end = end;

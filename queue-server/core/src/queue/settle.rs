@@ -1,9 +1,10 @@
-//! Applies the command with which a consumer *settles* a delivery: it acks the message, extends its lease,
-//! or nacks it (`Release` in the API). The server also returns messages here that never reached a client.
+//! Applies the command with which a consumer *settles* a delivery: it acks the message, extends its
+//! lease, or nacks it (`Release` in the API). The server also returns messages here that never
+//! reached a client.
 //!
 //! A receipt is valid while the timestamp of the log entry is before the deadline of its lease,
-//! regardless of ticks. After the deadline, only `SettleAction::AckLate` and `Return` still have an effect,
-//! because they can find the message by its id.
+//! regardless of ticks. After the deadline, only `SettleAction::AckLate` and `Return` still have an
+//! effect, because they can find the message by its id.
 //!
 //! Consecutive settlements that do the same to a run of leases are applied in one step.
 
@@ -84,7 +85,8 @@ impl Queue {
         }
     }
 
-    /// Ends leases without an ack. Each message gets a backoff of its own, so they are handled one by one.
+    /// Ends leases without an ack. Each message gets a backoff of its own, so they are handled one
+    /// by one.
     fn nack(
         &mut self,
         context: &Context,
@@ -131,11 +133,11 @@ impl Queue {
             .wait_ms(lease.attempts.failed, context.seed ^ lease.seq)
     }
 
-    /// When a parked message stops waiting: after `wait_ms`, or earlier if its retention ends, because
-    /// an expired message must not block its message group.
+    /// When a parked message stops waiting: after `wait_ms`, or earlier if its retention ends,
+    /// because an expired message must not block its message group.
     ///
-    /// The exact expiry is in the message's row, which is not loaded here. So the retention is counted
-    /// from the first receive, which gives a time that is never too early.
+    /// The exact expiry is in the message's row, which is not loaded here. So the retention is
+    /// counted from the first receive, which gives a time that is never too early.
     fn end_of_wait(
         &self,
         attempts: &DeliveryAttempts,
@@ -237,7 +239,8 @@ impl Queue {
         })
     }
 
-    /// Applies the first of `settlements`, and those that continue it. Returns their result and their number.
+    /// Applies the first of `settlements`, and those that continue it. Returns their result and
+    /// their number.
     fn settle_next(
         &mut self,
         context: &Context,
@@ -257,8 +260,8 @@ impl Queue {
         }
     }
 
-    /// The run of leases to which the first settlements do the same, and its messages. Returns `None` if
-    /// the first receipt is not valid.
+    /// The run of leases to which the first settlements do the same, and its messages. Returns
+    /// `None` if the first receipt is not valid.
     fn first_valid_run(
         &self,
         settlements: &[Settlement],
@@ -382,8 +385,8 @@ impl Queue {
         Ok(())
     }
 
-    /// Takes back an attempt whose lease has expired, as one of zero duration always has. Otherwise a
-    /// message that fits into no reply would become a dead letter, although nobody has seen it.
+    /// Takes back an attempt whose lease has expired, as one of zero duration always has. Otherwise
+    /// a message that fits into no reply would become a dead letter, although nobody has seen it.
     fn return_expired(&mut self, context: &Context, seq: u64, rows: &mut Rows) {
         let id = self.index.id(seq);
         self.record_event(NewEvent::new(context.now, id, EventKind::Nacked, 0), rows);

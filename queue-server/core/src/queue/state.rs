@@ -9,9 +9,9 @@
 //!                                  └──retention, purge──> removed
 //! ```
 //!
-//! A message is *ready* if it is neither leased, parked nor retained for a rewind. It is *visible* if it is
-//! ready and was not *dropped* by a purge or the retention. To *erase* a message is to delete its
-//! row and body.
+//! A message is *ready* if it is neither leased, parked nor retained for a rewind. It is *visible*
+//! if it is ready and was not *dropped* by a purge or the retention. To *erase* a message is to
+//! delete its row and body.
 
 use std::ops::Range;
 use std::slice;
@@ -186,8 +186,8 @@ impl Queue {
         }
     }
 
-    /// Runs one operation, and then updates the state that is derived from its result. Messages from before
-    /// `suspended_before` do not expire.
+    /// Runs one operation, and then updates the state that is derived from its result. Messages
+    /// from before `suspended_before` do not expire.
     pub(crate) fn apply<R>(
         &mut self,
         suspended_before: TimestampMs,
@@ -207,7 +207,8 @@ impl Queue {
         result
     }
 
-    /// The topic of a subscription's queue, which may have been deleted. Of any other queue, its name.
+    /// The topic of a subscription's queue, which may have been deleted. Of any other queue, its
+    /// name.
     pub(crate) fn topic_name(&self) -> &str {
         self.definition.name.split('/').next().unwrap_or_default()
     }
@@ -330,8 +331,9 @@ impl Queue {
         seq < self.lanes.purged_below(lane_of(seq))
     }
 
-    /// Whether the queue may create `count` more lanes. `free_lanes` is how many the whole shard may still
-    /// create. A queue must leave as many lanes free as it uses, so that it cannot starve the other queues.
+    /// Whether the queue may create `count` more lanes. `free_lanes` is how many the whole shard
+    /// may still create. A queue must leave as many lanes free as it uses, so that it cannot starve
+    /// the other queues.
     pub(crate) fn has_lane_capacity(&self, count: usize, free_lanes: u64) -> bool {
         let count = u64::try_from(count).unwrap_or(u64::MAX);
         self.used_lanes().saturating_add(count) <= free_lanes.saturating_sub(count)
@@ -377,8 +379,8 @@ impl Queue {
         self.append_run(lane, slice::from_ref(row), is_packed, rows)
     }
 
-    /// Appends messages with consecutive ids that were enqueued together. Returns the position of the first.
-    /// Packed ones share their rows, see `packed_messages`.
+    /// Appends messages with consecutive ids that were enqueued together. Returns the position of
+    /// the first. Packed ones share their rows, see `packed_messages`.
     pub(super) fn append_run(
         &mut self,
         lane: u32,
@@ -477,9 +479,9 @@ impl Queue {
         }
     }
 
-    /// Makes a message visible again after its lease or its wait has ended, or drops it if it was purged or has
-    /// expired meanwhile. `enqueued` is `None` if its row was not read. Returns whether it is
-    /// visible.
+    /// Makes a message visible again after its lease or its wait has ended, or drops it if it was
+    /// purged or has expired meanwhile. `enqueued` is `None` if its row was not read. Returns
+    /// whether it is visible.
     pub(super) fn make_visible(
         &mut self,
         seq: u64,

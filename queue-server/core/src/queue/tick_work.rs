@@ -1,6 +1,8 @@
-//! The items of a tick that concern one queue: they end leases and waits, expire messages, and erase rows.
+//! The items of a tick that concern one queue: they end leases and waits, expire messages, and
+//! erase rows.
 //!
-//! Other commands may have been applied since the leader selected an item, so each one is checked again.
+//! Other commands may have been applied since the leader selected an item, so each one is checked
+//! again.
 
 use std::ops::Range;
 

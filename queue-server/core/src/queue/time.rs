@@ -10,9 +10,11 @@ use crate::queue::state::Queue;
 const NEVER: TimestampMs = TimestampMs(u64::MAX / 4);
 
 impl Queue {
-    /// When a message that is there since `since` reaches an age. While its expiry is suspended, it never does.
+    /// When a message that is there since `since` reaches an age. While its expiry is suspended, it
+    /// never does.
     ///
-    /// In a subscription that was paused, or a queue whose paused policy was removed, the age counts from then.
+    /// In a subscription that was paused, or a queue whose paused policy was removed, the age
+    /// counts from then.
     ///
     /// Invariant: an older message never reaches an age later than a newer one.
     pub(crate) fn time_of_age(&self, since: TimestampMs, age_ms: u64) -> TimestampMs {
@@ -27,7 +29,8 @@ impl Queue {
         self.definition.attributes.is_flow_paused && self.kind != QueueKind::Named
     }
 
-    /// When the retention of a message ends. A paused policy drops nothing, because its dead letters wait here.
+    /// When the retention of a message ends. A paused policy drops nothing, because its dead
+    /// letters wait here.
     pub(crate) fn expiry(&self, enqueued: TimestampMs) -> TimestampMs {
         if self.definition.attributes.is_flow_paused && self.definition.attributes.drop_expired {
             return NEVER;
@@ -35,8 +38,8 @@ impl Queue {
         self.time_of_age(enqueued, self.definition.attributes.retention_ms())
     }
 
-    /// Whether messages become dead letters at the end of the retention. Those of a subscription that was
-    /// removed do not wait for ever for its dead-letter queue.
+    /// Whether messages become dead letters at the end of the retention. Those of a subscription
+    /// that was removed do not wait for ever for its dead-letter queue.
     pub(crate) const fn expires_to_dead_letters(&self) -> bool {
         self.definition.attributes.expires_to_dead_letters() && self.end.is_none()
     }
@@ -54,8 +57,9 @@ impl Queue {
         if self.expires_to_dead_letters() { NEVER } else { self.expiry(enqueued) }
     }
 
-    /// Whether the end of the retention could delete a message although the queue has a dead-letter policy
-    /// for it: one that has already expired in another queue does not become a dead letter again.
+    /// Whether the end of the retention could delete a message although the queue has a dead-letter
+    /// policy for it: one that has already expired in another queue does not become a dead letter
+    /// again.
     pub(crate) const fn has_expired_arrivals(&self) -> bool {
         self.counters.has_expired_arrivals
     }

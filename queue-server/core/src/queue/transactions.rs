@@ -21,8 +21,8 @@ use crate::parts::half_messages::{HalfMessage, TransactionOutcome};
 use crate::queue::state::Queue;
 use crate::storage::keys;
 
-/// The time until the next check, after `checks` checks were made. It doubles with each of the first
-/// `max_checks`. Units: milliseconds.
+/// The time until the next check, after `checks` checks were made. It doubles with each of the
+/// first `max_checks`. Units: milliseconds.
 fn check_interval_ms(policy: TransactionPolicy, checks: u32) -> u64 {
     let first_ms = u64::from(policy.first_check_s).saturating_mul(1_000);
     let factor = 1_u64.checked_shl(checks.min(policy.max_checks)).unwrap_or(u64::MAX);
@@ -121,7 +121,8 @@ impl Queue {
         Ok(())
     }
 
-    /// A decision can be repeated, but not changed. Refuses: `AlreadyCommitted`, `AlreadyRolledBack`.
+    /// A decision can be repeated, but not changed. Refuses: `AlreadyCommitted`,
+    /// `AlreadyRolledBack`.
     fn repeat_decision(&mut self, was_committed: bool, is_commit: bool) -> Result<(), Refusal> {
         if was_committed == is_commit {
             return Ok(());

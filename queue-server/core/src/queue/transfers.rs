@@ -1,5 +1,5 @@
-//! What a queue does when a message leaves it for another queue, or arrives from one. The module `transfer`
-//! decides where a message goes, and carries it between shards.
+//! What a queue does when a message leaves it for another queue, or arrives from one. The module
+//! `transfer` decides where a message goes, and carries it between shards.
 
 use bytes::Bytes;
 use tercet_machine::{Context, Count as _, Rows, ShardId, TimestampMs};
@@ -36,8 +36,8 @@ pub(crate) struct LeavingMessage {
 }
 
 impl Queue {
-    /// Whether a message from another queue fits in now. `free_lanes` is how many lanes the shard may still
-    /// create.
+    /// Whether a message from another queue fits in now. `free_lanes` is how many lanes the shard
+    /// may still create.
     pub(crate) fn accepts_transfer(&self, row: &MessageRow, free_lanes: u64) -> bool {
         // Its key may belong to a message that a migration has not brought yet.
         let must_wait = self.lanes.is_arriving() && row.is_checked_for_uniqueness();
@@ -279,8 +279,8 @@ impl<'a> Transit<'a> {
         Some(seq)
     }
 
-    /// Limits the wait for the answers to the transfers that are on their way to `peer`, or to any shard. After
-    /// a recovery such an answer may never come.
+    /// Limits the wait for the answers to the transfers that are on their way to `peer`, or to any
+    /// shard. After a recovery such an answer may never come.
     pub(crate) fn doubt_transfers(&mut self, now: TimestampMs, peer: Option<ShardId>) {
         // The lease of a message in transit stores the target shard in place of its length.
         let leases = self.queue.leases.iter().filter(|(_, lease)| {
@@ -329,8 +329,8 @@ impl<'a> Transit<'a> {
         }
     }
 
-    /// Makes a dead letter of the visible copy at `seq`, because the endpoint queue of its subscription is
-    /// missing.
+    /// Makes a dead letter of the visible copy at `seq`, because the endpoint queue of its
+    /// subscription is missing.
     pub(crate) fn reject_copy(&mut self, seq: u64, now: TimestampMs, rows: &mut Rows) {
         let attempts = DeliveryAttempts { failed: 1, is_rejected: true, ..Default::default() };
         self.queue.withdraw(seq, rows);

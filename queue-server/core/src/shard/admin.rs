@@ -12,7 +12,8 @@ use crate::queue::state::Queue;
 use crate::shard::state::Queues;
 
 impl Queues {
-    /// Whether the limit on all queues allows another one. Deleted queues count until they are erased.
+    /// Whether the limit on all queues allows another one. Deleted queues count until they are
+    /// erased.
     pub(crate) fn has_free_slot(&self) -> bool {
         self.by_id.len() < MAX_QUEUE_SLOTS
     }
@@ -36,8 +37,8 @@ impl Queues {
         self.dirty.insert(id);
     }
 
-    /// Marks a queue as deleted and drops its messages, which later ticks erase. Its name must not be
-    /// registered any more.
+    /// Marks a queue as deleted and drops its messages, which later ticks erase. Its name must not
+    /// be registered any more.
     pub(crate) fn remove(&mut self, now: TimestampMs, id: QueueId, rows: &mut Rows) {
         self.change(id, |queue| queue.delete(now, rows));
         self.forget_if_erased(id, rows);

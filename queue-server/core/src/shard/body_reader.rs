@@ -14,8 +14,8 @@ pub(crate) enum BodyForTick<T> {
     Found(T),
     /// The tick has reached its byte limit. A later tick takes the message.
     TickFull,
-    /// The body is missing, as after a recovery from a damaged replica. That is no error, because one
-    /// would stop all ticks.
+    /// The body is missing, as after a recovery from a damaged replica. That is no error, because
+    /// one would stop all ticks.
     Missing,
 }
 
@@ -57,7 +57,8 @@ impl<'a> BodyReader<'a> {
         Ok(BodyForTick::Found(body))
     }
 
-    /// Reads the body of a published message. It is empty if the tick has it already (see `transfer::fan_out`).
+    /// Reads the body of a published message. It is empty if the tick has it already (see
+    /// `transfer::fan_out`).
     pub(crate) fn read_copy(
         &mut self,
         row: &MessageRow,

@@ -1,5 +1,5 @@
-//! The queues that may keep their changed lanes unpacked. That limits the memory which a shard spends
-//! on them. It is a cache, and has no effect on any reply or row.
+//! The queues that may keep their changed lanes unpacked. That limits the memory which a shard
+//! spends on them. It is a cache, and has no effect on any reply or row.
 
 use std::collections::VecDeque;
 

@@ -6,7 +6,8 @@ use crate::model::subscription::{Subscription, SubscriptionEndpoint};
 use crate::shard::state::Queues;
 
 impl Queues {
-    /// The flow out of a live queue, if it has one. `subscription` is the one that the queue belongs to.
+    /// The flow out of a live queue, if it has one. `subscription` is the one that the queue
+    /// belongs to.
     pub(crate) fn flow_of<'a>(
         &'a self,
         id: QueueId,

@@ -8,8 +8,8 @@
 //!
 //! Queue ids wrap around, and skip those in use. Message ids never repeat: a dead letter can
 //! outlive its queue. So only the first queue with an id has that id's own range. Later ones, and a
-//! queue that has used up its range, take blocks from a pool. Their message counter then contains the
-//! whole id without the shard.
+//! queue that has used up its range, take blocks from a pool. Their message counter then contains
+//! the whole id without the shard.
 
 use std::collections::BTreeSet;
 

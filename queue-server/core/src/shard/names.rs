@@ -1,5 +1,5 @@
-//! The names of a shard's queues, and the tokens and revisions by which the directory orders their changes.
-//! See `directory_records`.
+//! The names of a shard's queues, and the tokens and revisions by which the directory orders their
+//! changes. See `directory_records`.
 //!
 //! Dead-letter policies, subscriptions and dead letters store the shard of a queue. If that queue
 //! is deleted and created again in another shard, the old shard learns the new one from the
@@ -75,7 +75,8 @@ impl Queues {
         revision
     }
 
-    /// A revision that is not less than any that this shard has seen. It does not advance the clock.
+    /// A revision that is not less than any that this shard has seen. It does not advance the
+    /// clock.
     pub(crate) fn current_revision(&self, now: TimestampMs) -> u64 {
         self.row.last_revision.max(now.0)
     }

@@ -1,10 +1,10 @@
-//! Continues a shard from a copy that lacks the latest log entries, because a backup was restored or
-//! a majority was lost.
+//! Continues a shard from a copy that lacks the latest log entries, because a backup was restored
+//! or a majority was lost.
 //!
-//! **Ids.** Clients may still have ids and receipts from the lost entries. Each counter skips a fixed
-//! fraction of its remaining numbers, far more than the lost entries can have assigned, so repeated
-//! restores never exhaust it. It skips more for an older copy, so that two restores of one backup
-//! differ.
+//! **Ids.** Clients may still have ids and receipts from the lost entries. Each counter skips a
+//! fixed fraction of its remaining numbers, far more than the lost entries can have assigned, so
+//! repeated restores never exhaust it. It skips more for an older copy, so that two restores of one
+//! backup differ.
 //!
 //! **Other shards.** After a recovery they are ahead of this one:
 //!
@@ -48,13 +48,14 @@ impl Queues {
         });
     }
 
-    /// Whether `time` is before the last recovery of this shard, so that lost entries may follow it.
+    /// Whether `time` is before the last recovery of this shard, so that lost entries may follow
+    /// it.
     pub(crate) fn is_before_recovery(&self, time: TimestampMs) -> bool {
         time < self.row.recovered_at
     }
 
-    /// Waits for `peers` to report the queues that they have migrated here in the lost entries. Must be called
-    /// before [`Self::advance_ids`].
+    /// Waits for `peers` to report the queues that they have migrated here in the lost entries.
+    /// Must be called before [`Self::advance_ids`].
     pub(crate) fn await_shards(&mut self, peers: &[ShardId], rows: &mut Rows) {
         self.change_row(rows, |row| {
             // An earlier recovery may still wait for its answers.
@@ -112,7 +113,8 @@ impl Queues {
         }
     }
 
-    /// Limits the wait for the answers to the transfers that are on their way to `peer`, or to any shard.
+    /// Limits the wait for the answers to the transfers that are on their way to `peer`, or to any
+    /// shard.
     pub(crate) fn doubt_transfers(&mut self, now: TimestampMs, peer: Option<ShardId>) {
         let waiting = self.iter().filter(|queue| queue.in_transit() > 0);
         for id in waiting.map(Queue::id).collect::<Vec<_>>() {
@@ -120,8 +122,8 @@ impl Queues {
         }
     }
 
-    /// Gives a new id to a message from before this shard's recovery that leaves or enters the shard.
-    /// The lost entries may have moved it, and two messages with one id must never meet.
+    /// Gives a new id to a message from before this shard's recovery that leaves or enters the
+    /// shard. The lost entries may have moved it, and two messages with one id must never meet.
     pub(crate) fn renumber_if_doubtful(
         &mut self,
         context: &Context,

@@ -1,8 +1,8 @@
 //! Schedules: each sends a message to its queue at every due time.
 //!
 //! The leader evaluates the cron expression, and puts the message and the following due time into
-//! the command. The state machine only compares the due time with the stored one and replaces it, in
-//! the entry that stores the message. So each due time sends once, whichever leader proposes it.
+//! the command. The state machine only compares the due time with the stored one and replaces it,
+//! in the entry that stores the message. So each due time sends once, whichever leader proposes it.
 
 use tercet_machine::{Context, Rows, TimestampMs};
 
@@ -17,7 +17,8 @@ use crate::queue::state::Queue;
 use crate::shard::state::Queues;
 
 impl Queues {
-    /// The queues with a schedule that is due at `now`. A restored shard has none until it is activated.
+    /// The queues with a schedule that is due at `now`. A restored shard has none until it is
+    /// activated.
     pub(crate) fn with_due_schedules(&self, now: TimestampMs) -> impl Iterator<Item = &Queue> {
         self.iter().filter(move |queue| {
             !self.row.is_restored
@@ -32,7 +33,8 @@ impl Queues {
         queue.parts().schedules.get(name).ok_or(Refusal::ScheduleMissing)
     }
 
-    /// Checks that a queue can take a schedule. Returns the bytes of the schedule that it would replace.
+    /// Checks that a queue can take a schedule. Returns the bytes of the schedule that it would
+    /// replace.
     ///
     /// Refuses: `QueueMissing`, `ScheduleOutOfRange`, and as a send of its message.
     pub(crate) fn check_schedule(

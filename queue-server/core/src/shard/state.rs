@@ -45,14 +45,15 @@ pub(super) struct MachineRow {
     /// Messages from before this time do not expire, see `time_jumps`. Normally it is 0.
     #[bilrost(7)]
     pub(super) suspended_before: TimestampMs,
-    /// The shard was restored from a backup, and an operator has not activated it yet. See `time_jumps`.
+    /// The shard was restored from a backup, and an operator has not activated it yet. See
+    /// `time_jumps`.
     #[bilrost(8)]
     pub(super) is_restored: bool,
     /// When the shard last continued from a copy that was behind the other shards. See `resume`.
     #[bilrost(9)]
     pub(super) recovered_at: TimestampMs,
-    /// The shards that have not said yet which queues they migrated here after `last_known_queue`. See
-    /// `migration::forgotten`.
+    /// The shards that have not said yet which queues they migrated here after `last_known_queue`.
+    /// See `migration::forgotten`.
     #[bilrost(10)]
     pub(super) awaited_shards: Vec<ShardId>,
     /// The value of `last_queue` in the copy from which the shard was recovered.
@@ -182,8 +183,8 @@ impl Queues {
         Some(result)
     }
 
-    /// See [`MigrationSource::copy_dedup_ids_to`]. The target is stored with its migration, so no row of
-    /// the queue changes.
+    /// See [`MigrationSource::copy_dedup_ids_to`]. The target is stored with its migration, so no
+    /// row of the queue changes.
     pub(crate) fn copy_dedup_ids_to(&mut self, id: QueueId, target: Option<DedupCopyTarget>) {
         if let Some(queue) = self.by_id.get_mut(&id) {
             MigrationSource::of(queue).copy_dedup_ids_to(target);

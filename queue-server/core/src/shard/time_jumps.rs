@@ -1,8 +1,9 @@
 //! What the queues do when the time of their shard jumps; see [`TimeEvent`].
 //!
 //! After a jump ahead that may be a mistake, the messages from before it do not expire, and overdue
-//! schedules do not send. They are *suspended* until an operator accepts the time. After a restore, that
-//! applies to all messages and schedules until an operator activates the shard. The server suspends the pushes.
+//! schedules do not send. They are *suspended* until an operator accepts the time. After a restore,
+//! that applies to all messages and schedules until an operator activates the shard. The server
+//! suspends the pushes.
 //!
 //! When the time is set back, whatever waits for a time that was computed from the wrong one must
 //! not wait for the difference as well.
@@ -32,7 +33,8 @@ impl Queues {
         }
     }
 
-    /// Makes [`Self::has_suspended_work`] look for suspended schedules, which a migration has brought.
+    /// Makes [`Self::has_suspended_work`] look for suspended schedules, which a migration has
+    /// brought.
     pub(crate) fn note_suspended_schedules(&mut self, rows: &mut Rows) {
         self.change_row(rows, |row| {
             row.suspended_before = row.suspended_before.max(TimestampMs(1));
@@ -51,7 +53,8 @@ impl Queues {
         self.row.is_restored
     }
 
-    /// Activates a restored shard. The age of the backup has caused a jump of the time, which this accepts, too.
+    /// Activates a restored shard. The age of the backup has caused a jump of the time, which this
+    /// accepts, too.
     pub(crate) fn end_restore(&mut self, now: TimestampMs, rows: &mut Rows) {
         self.row.is_restored = false;
         self.apply_time_event(now, TimeEvent::Accepted { set_back_ms: 0 }, rows);

@@ -2,8 +2,8 @@
 //!
 //! A *page* is 4096 consecutive positions, and a *pack* is 32 consecutive positions or deliveries
 //! that share a row. See `lanes` for lanes, `delays` for generations, and `dedup` for
-//! remembered keys. Each line shows the first byte of the key, which is the kind of the row, then the rest
-//! of the key, and the contents of the row.
+//! remembered keys. Each line shows the first byte of the key, which is the kind of the row, then
+//! the rest of the key, and the contents of the row.
 //!
 //! ```text
 //!  0x10                              machine    last assigned id, fenced tokens
@@ -42,8 +42,8 @@
 //!  0x32 queue seq                    parked     what a message waits for
 //! ```
 //!
-//! Queue, topic, generation and the lane of a delay are u32, all other numbers u64. They are big-endian, so keys sort as
-//! their numbers do.
+//! Queue, topic, generation and the lane of a delay are u32, all other numbers u64. They are
+//! big-endian, so keys sort as their numbers do.
 
 use tercet_machine::{
     Count as _, DecodeError, DenseKeyRange, Key, Reader, TimestampMs, Writer, key_with_name,
@@ -93,7 +93,8 @@ pub(crate) const RATE_WINDOW: u8 = 0x30;
 pub(crate) const SCHEDULE: u8 = 0x31;
 pub(crate) const PARKED: u8 = 0x32;
 
-/// Identifies a pack of remembered keys: when all its windows have ended, and its number in the queue.
+/// Identifies a pack of remembered keys: when all its windows have ended, and its number in the
+/// queue.
 pub(crate) type DedupPack = (TimestampMs, u64);
 
 /// The pack of a position or delivery.

@@ -1,5 +1,5 @@
-//! A set of positions is stored in *pages* of consecutive positions, with one row of ranges for each
-//! page. The ready and the retained messages are such sets.
+//! A set of positions is stored in *pages* of consecutive positions, with one row of ranges for
+//! each page. The ready and the retained messages are such sets.
 
 use tercet_machine::{Count as _, DecodeError, Key, Layout as _, Rows};
 

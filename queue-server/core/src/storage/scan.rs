@@ -7,8 +7,8 @@ pub(crate) fn row_error(key: &[u8], error: DecodeError) -> StoreFailure {
     StoreFailure::new(LoadError::row(key, error).to_string())
 }
 
-/// Calls `visit` with the key and the value of each row within `from..to`, for as long as it returns
-/// true. Errors: the store failed, or `visit` has found a damaged row.
+/// Calls `visit` with the key and the value of each row within `from..to`, for as long as it
+/// returns true. Errors: the store failed, or `visit` has found a damaged row.
 pub(crate) fn scan_rows(
     rows: &dyn RowSource,
     from: &[u8],

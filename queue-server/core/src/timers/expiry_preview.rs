@@ -16,7 +16,8 @@ pub struct DroppedMessages {
     pub is_lower_bound: bool,
 }
 
-/// What a queue would lose if it had the attributes `new`. Errors: the store failed, or a row is damaged.
+/// What a queue would lose if it had the attributes `new`. Errors: the store failed, or a row is
+/// damaged.
 pub(crate) fn preview_expiry(
     queue: &Queue,
     rows: &dyn RowSource,

@@ -1,5 +1,5 @@
-//! Tells an operator what would happen if a restored shard were activated. Until then nothing expires, and no
-//! schedule sends (see `shard::time_jumps`).
+//! Tells an operator what would happen if a restored shard were activated. Until then nothing
+//! expires, and no schedule sends (see `shard::time_jumps`).
 
 use tercet_machine::{Count as _, RowSource, StoreFailure, TimestampMs};
 
@@ -9,7 +9,8 @@ use crate::model::queue_kind::QueueKind;
 use crate::shard::state::Queues;
 use crate::topic::state::Topics;
 
-/// One line for each kind of suspended work of each queue. Errors: the store failed, or a row is damaged.
+/// One line for each kind of suspended work of each queue. Errors: the store failed, or a row is
+/// damaged.
 pub(crate) fn describe_suspended_work(
     queues: &Queues,
     topics: &Topics,

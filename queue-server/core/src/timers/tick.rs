@@ -261,8 +261,8 @@ impl<'a> Ticker<'a> {
         outcome.unwrap_or(WorkOutcome::NotDue)
     }
 
-    /// Moves a message that is parked as a dead letter, if that needs no further tick. Returns `None`
-    /// if nothing has changed.
+    /// Moves a message that is parked as a dead letter, if that needs no further tick. Returns
+    /// `None` if nothing has changed.
     fn move_if_dead_letter(
         &mut self,
         context: &Context,

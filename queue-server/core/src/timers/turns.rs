@@ -1,7 +1,7 @@
 //! Decides who is served first when more work is due than can be done at once.
 //!
-//! Whoever has waited longest for a turn is first. Before all of them come the *newcomers*, who had no
-//! work left after the last round. So a party with little work does not wait for those with a
+//! Whoever has waited longest for a turn is first. Before all of them come the *newcomers*, who had
+//! no work left after the last round. So a party with little work does not wait for those with a
 //! backlog, however many they are. Source: the new flows of FQ-CoDel (RFC 8290).
 
 use std::cmp::Reverse;
@@ -50,8 +50,8 @@ impl<P: Ord + Clone> Turns<P> {
         order.into_iter().map(|(.., party)| party.clone()).collect()
     }
 
-    /// Records that a party was served. The last one of a round may have got less than it wanted, so
-    /// it comes before the others of that round next time.
+    /// Records that a party was served. The last one of a round may have got less than it wanted,
+    /// so it comes before the others of that round next time.
     fn end_turn(&mut self, party: P) {
         self.turns_in_round.increase(1);
         self.places.insert(party, Place { round: self.round, turn: Reverse(self.turns_in_round) });

@@ -1,9 +1,9 @@
 //! Runs on the leader, and selects the items of the next *tick*: the command that does all work
-//! that depends on time (see `due_work`). This only reads the state; `tick` applies the items. A tick
-//! that is lost or repeated does no harm.
+//! that depends on time (see `due_work`). This only reads the state; `tick` applies the items. A
+//! tick that is lost or repeated does no harm.
 //!
-//! A tick has a budget of messages. Each level divides its part among those below it that have work,
-//! and what one does not use goes to the next:
+//! A tick has a budget of messages. Each level divides its part among those below it that have
+//! work, and what one does not use goes to the next:
 //!
 //! ```text
 //!  tick ──> teams ──> their queues ──> kinds of work ──> lanes, that is, tenants and groups
@@ -188,7 +188,8 @@ impl<'a> WorkFinder<'a> {
         Ok(self.spent > before)
     }
 
-    /// Puts a `Block` before the first of a queue's items whose message does not fit the quota of its target.
+    /// Puts a `Block` before the first of a queue's items whose message does not fit the quota of
+    /// its target.
     fn block_unless_admitted(
         &self,
         queue: QueueId,
@@ -224,7 +225,8 @@ impl<'a> WorkFinder<'a> {
         Ok(())
     }
 
-    /// Counts the messages of `items` against the quotas of `target`. Returns the first item that is refused.
+    /// Counts the messages of `items` against the quotas of `target`. Returns the first item that
+    /// is refused.
     fn first_over_quota(
         &self,
         queue: QueueId,

@@ -1,5 +1,6 @@
-//! Finds the subscriptions that messages match. Only the leader does that, outside the state machine,
-//! and puts the result into the command. So a costly filter delays no replica, and no restart.
+//! Finds the subscriptions that messages match. Only the leader does that, outside the state
+//! machine, and puts the result into the command. So a costly filter delays no replica, and no
+//! restart.
 //!
 //! ```text
 //!  Topics ──copy──> TopicFilters ──compile──> TopicMatcher ──messages──> Matches
@@ -113,9 +114,9 @@ impl TopicMatcher {
         self.find_within(messages, &FilterBudget::new(max_steps), &BTreeMap::new())
     }
 
-    /// As [`Self::find_matches`], but guests can neither delay a publish nor make it fail. Their filters
-    /// have equal shares of [`MAX_GUEST_FILTER_STEPS`]. One that needs more gets the message, so that none
-    /// is lost.
+    /// As [`Self::find_matches`], but guests can neither delay a publish nor make it fail. Their
+    /// filters have equal shares of [`MAX_GUEST_FILTER_STEPS`]. One that needs more gets the
+    /// message, so that none is lost.
     #[must_use]
     pub fn find_matches_with_own_steps(
         &self,

@@ -3,8 +3,8 @@
 //!
 //! The leader has matched the filters (see `matcher`), so this only compares the topic's revision.
 //!
-//! Each copy has an id of its own. The id that the publisher gets is a separate one, under which the
-//! copies share their body in each shard.
+//! Each copy has an id of its own. The id that the publisher gets is a separate one, under which
+//! the copies share their body in each shard.
 
 use std::collections::BTreeMap;
 

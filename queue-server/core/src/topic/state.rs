@@ -1,7 +1,8 @@
 //! The topics and subscriptions of a shard in memory.
 //!
-//! Each topic has a queue with its own id, which assigns message ids and remembers deduplication ids. Each
-//! subscription has a queue that buffers its copies, and is identified by the id of that queue.
+//! Each topic has a queue with its own id, which assigns message ids and remembers deduplication
+//! ids. Each subscription has a queue that buffers its copies, and is identified by the id of that
+//! queue.
 
 use std::collections::BTreeMap;
 
@@ -73,7 +74,8 @@ impl Topics {
         Ok(topics)
     }
 
-    /// Completes the role of a queue that is being loaded, if it belongs to a topic or a subscription.
+    /// Completes the role of a queue that is being loaded, if it belongs to a topic or a
+    /// subscription.
     pub(crate) fn complete_role(&self, id: QueueId, role: QueueRole) -> QueueRole {
         if let Some(subscription) = self.subscription(id) {
             return QueueRole {
@@ -136,7 +138,8 @@ impl Topics {
         }
     }
 
-    /// See [`SubscriptionAttributes::subscriber`]. Returns `None` unless the queue is a subscription's.
+    /// See [`SubscriptionAttributes::subscriber`]. Returns `None` unless the queue is a
+    /// subscription's.
     pub(crate) fn subscriber_of<'a>(&'a self, queue: &'a Queue) -> Option<&'a str> {
         Some(self.subscription(queue.id())?.attributes.subscriber(queue.topic_name()))
     }
@@ -154,8 +157,8 @@ impl Topics {
         schedules.fold(queue.attributes().metadata_bytes(), usize::plus)
     }
 
-    /// Checks the limit on the metadata of all queues, topics and subscriptions, for a change from `before` to
-    /// `after` bytes. Refuses: `TooMuchMetadata`.
+    /// Checks the limit on the metadata of all queues, topics and subscriptions, for a change from
+    /// `before` to `after` bytes. Refuses: `TooMuchMetadata`.
     pub(crate) fn check_metadata_capacity(
         &self,
         queues: &Queues,

@@ -93,8 +93,8 @@ impl TopicCommands<'_> {
         Ok(Reply::Subscribed { queue })
     }
 
-    /// Refuses: `TopicMissing`, `SubscriptionExists`, `TooManySubscriptions`, and attributes that are not
-    /// valid or exceed a limit.
+    /// Refuses: `TopicMissing`, `SubscriptionExists`, `TooManySubscriptions`, and attributes that
+    /// are not valid or exceed a limit.
     fn check_new_subscription(
         &self,
         topic: TopicId,

@@ -1,6 +1,6 @@
 //! Dead letters: a message that could not be consumed, or that is too old, moves to the queue of
-//! its dead-letter policy. The end of the retention makes a message a dead letter once between two redrives, so
-//! that queues which are each other's dead-letter queues do not keep it for ever.
+//! its dead-letter policy. The end of the retention makes a message a dead letter once between two
+//! redrives, so that queues which are each other's dead-letter queues do not keep it for ever.
 //!
 //! If that queue does not accept it, the message stays in its source queue: a visible message stays
 //! visible, and any other is parked. The dead letters of the queue are then *blocked*. They share
@@ -49,7 +49,8 @@ impl Transfers<'_> {
         let router = self.router();
         let address = policy.address();
         if router.is_remote(address.target()) && !router.can_transfer_from(queue) {
-            // At the limit on messages in transit, the next answer makes the dead letters due again.
+            // At the limit on messages in transit, the next answer makes the dead letters due
+            // again.
             if !queue.can_send_dead_letter() {
                 return WorkOutcome::NotDue;
             }
@@ -99,7 +100,8 @@ impl Router<'_> {
             }
         }
 
-        // The messages that cannot move any more go first. A failed retry in the same tick would delay them.
+        // The messages that cannot move any more go first. A failed retry in the same tick would
+        // delay them.
         if items.is_empty() {
             items = self.dead_letter_items(queue, moving, bodies)?;
         }

@@ -5,7 +5,8 @@
 //!  outbox record   copy for queue a, body │ copy for b │ copy for c ──> each is accepted or rejected
 //! ```
 //! Invariant: in a tick or a record, an empty body stands for that of an earlier copy with the same
-//! [content](crate::TopicOrigin::content). All copies of a topic use one stream, so they stay in order.
+//! [content](crate::TopicOrigin::content). All copies of a topic use one stream, so they stay in
+//! order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +36,8 @@ impl SeenBodies {
     }
 }
 
-/// Gives each copy in a tick its body. If the first copy is gone, the others wait for the next tick.
+/// Gives each copy in a tick its body. If the first copy is gone, the others wait for the next
+/// tick.
 pub(crate) fn fill_in_bodies(queues: &Queues, items: &mut [DueWork], rows: &Rows) {
     let mut seen = SeenBodies::default();
     for item in items {
@@ -59,8 +61,8 @@ pub(crate) fn fill_in_bodies(queues: &Queues, items: &mut [DueWork], rows: &Rows
 /// The copies that a tick sends to other shards.
 #[derive(Default)]
 pub(crate) struct OutgoingCopies {
-    /// The first batches of all subscriptions come first, then their second ones, and so on. So the copies
-    /// of a message are neighbours.
+    /// The first batches of all subscriptions come first, then their second ones, and so on. So the
+    /// copies of a message are neighbours.
     batches: BTreeMap<Destination, BTreeMap<(usize, QueueId), Vec<TransferRecord>>>,
     counts: BTreeMap<QueueId, usize>,
 }

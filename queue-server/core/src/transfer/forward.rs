@@ -6,8 +6,9 @@
 //! on its way there, with a batch of its first messages.
 //!
 //! While the endpoint queue is missing or full, one message is retried after 1 s, 2 s, 4 s and so
-//! on, until the topic's retention ends. Then messages expire, or go to the subscription's dead-letter
-//! queue. If there is one, they go there after a few seconds already if the endpoint is missing.
+//! on, until the topic's retention ends. Then messages expire, or go to the subscription's
+//! dead-letter queue. If there is one, they go there after a few seconds already if the endpoint is
+//! missing.
 
 use bytes::Bytes;
 use tercet_machine::{Context, Count as _, RowSource, Rows, StoreFailure};
@@ -112,7 +113,8 @@ impl Transfers<'_> {
             }
             let Some(row) = queue.message(seq, rows) else { break };
 
-            // Once the first message is in transit it blocks its group, so `can_forward` may be false for the rest.
+            // Once the first message is in transit it blocks its group, so `can_forward` may be
+            // false for the rest.
             let may_follow = !records.is_empty()
                 && queue.has_transit_capacity(queue.delivery_failure().is_some())
                 && !queue.has_expired(seq, &row, context.now);
@@ -184,8 +186,8 @@ impl Router<'_> {
     }
 }
 
-/// Adds the items for an endpoint in this shard. With a `target`, each names the deduplication id to look
-/// up there.
+/// Adds the items for an endpoint in this shard. With a `target`, each names the deduplication id
+/// to look up there.
 fn add_local_items(
     queue: &Queue,
     seqs: &[u64],
@@ -205,7 +207,8 @@ fn add_local_items(
     Ok(())
 }
 
-/// Adds the items for an endpoint in another shard, with their bodies. Returns `false` if the tick is full.
+/// Adds the items for an endpoint in another shard, with their bodies. Returns `false` if the tick
+/// is full.
 fn add_remote_items(
     queue: &Queue,
     seqs: &[u64],

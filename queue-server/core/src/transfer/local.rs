@@ -1,5 +1,5 @@
-//! Transfers a message from one queue to another, along the route that `route` has found. Dead letters,
-//! forwarding and redrives all use this.
+//! Transfers a message from one queue to another, along the route that `route` has found. Dead
+//! letters, forwarding and redrives all use this.
 
 use tercet_machine::{Context, Layout as _, Rows};
 

@@ -1,7 +1,8 @@
 //! Messages that move to another queue: dead letters, copies of a subscription, and redrives.
 //!
-//! A [`route::Router`] decides where a message goes, and [`local::Transfers`] moves it. Both only borrow the
-//! queues: a message in transit is a lease of its queue. [`redrive_job::Redrives`] stores the redrive jobs.
+//! A [`route::Router`] decides where a message goes, and [`local::Transfers`] moves it. Both only
+//! borrow the queues: a message in transit is a lease of its queue. [`redrive_job::Redrives`]
+//! stores the redrive jobs.
 
 mod dead_letter;
 pub(crate) mod fan_out;

@@ -39,7 +39,8 @@ use crate::transfer::route::Router;
 enum CandidateOutcome {
     /// It was not moved, and the cursor advances.
     Skipped { is_match: bool },
-    /// It was moved or deleted. Contains the queue of this shard in which messages may be ready now.
+    /// It was moved or deleted. Contains the queue of this shard in which messages may be ready
+    /// now.
     Moved(Option<QueueId>),
     /// The job has to wait at this message. Contains the reason if the target is missing or full.
     Wait(Option<BlockedReason>),
@@ -140,7 +141,8 @@ impl Redrives {
         Ok(Reply::Done)
     }
 
-    /// Adds the last job of a queue to its earlier ones, and drops the oldest if there are too many.
+    /// Adds the last job of a queue to its earlier ones, and drops the oldest if there are too
+    /// many.
     fn archive_last(&mut self, id: QueueId, rows: &mut Rows) {
         let jobs: Vec<RedriveJob> = self.of(id).take(REDRIVES_KEPT.minus(1)).cloned().collect();
         if jobs.is_empty() {
@@ -420,7 +422,8 @@ fn plan_next_step(job: &mut RedriveJob, queue: Option<&Queue>, moved_now: u64, n
     }
 }
 
-/// Counts the messages that were there at the start, and still are although the job may have meant them.
+/// Counts the messages that were there at the start, and still are although the job may have meant
+/// them.
 fn count_left_behind(job: &mut RedriveJob, queue: &Queue) {
     if job.remaining_moves() == 0 || job.options.is_dry_run {
         return;

@@ -1,5 +1,5 @@
-//! Decides which messages a redrive job takes, and where each one goes. The leader uses this to build a step,
-//! and `apply` uses it to check each message again.
+//! Decides which messages a redrive job takes, and where each one goes. The leader uses this to
+//! build a step, and `apply` uses it to check each message again.
 
 use tercet_machine::StoreFailure;
 
@@ -73,8 +73,8 @@ impl<'a> RedriveScan<'a> {
         seqs
     }
 
-    /// Whether a message can leave the queue, and matches the filter. Its attributes are not compared, because
-    /// they are stored with the body.
+    /// Whether a message can leave the queue, and matches the filter. Its attributes are not
+    /// compared, because they are stored with the body.
     pub(super) fn matches(self, row: &MessageRow, attempts: DeliveryAttempts) -> bool {
         let filter = &self.job.options.filter;
         let origin = row.origin.as_ref();

@@ -52,7 +52,8 @@ impl Transfers<'_> {
         }
     }
 
-    /// Stores messages for one queue. After the first rejection all are rejected, so that they stay in order.
+    /// Stores messages for one queue. After the first rejection all are rejected, so that they stay
+    /// in order.
     fn take_in(
         &mut self,
         context: &Context,

@@ -1,4 +1,5 @@
-//! Decides how a message reaches another queue, and whether that queue accepts it. It changes no queue.
+//! Decides how a message reaches another queue, and whether that queue accepts it. It changes no
+//! queue.
 //!
 //! ```text
 //!  route(target) ──> Local      the row moves within this log entry; id and body stay the same
@@ -42,7 +43,8 @@ pub(crate) struct RemoteRoute {
     pub(super) body: Bytes,
 }
 
-/// The outbox stream for a transfer and for its answer. The copies of a topic share one (see `fan_out`).
+/// The outbox stream for a transfer and for its answer. The copies of a topic share one (see
+/// `fan_out`).
 pub(super) fn stream_of(record: &TransferRecord) -> OutboxStream {
     match &record.row.published {
         Some(origin) if record.source.cause == TransferCause::Forward => {
@@ -177,8 +179,8 @@ impl<'a> Router<'a> {
     /// Whether a queue that is not open yet accepts a dead letter, forwarded or redriven message
     /// from the shard `from`.
     ///
-    /// The lanes that a queue has to leave free are open to its migration. Transfers from the source
-    /// of the migration may use them, too. Transfers from other shards may not.
+    /// The lanes that a queue has to leave free are open to its migration. Transfers from the
+    /// source of the migration may use them, too. Transfers from other shards may not.
     fn accepts_before_opening(&self, from: ShardId, id: QueueId, row: &MessageRow) -> bool {
         let Some(queue) = self.queues.live(id) else { return false };
         let is_source = self.migrations.is_arriving_from(id, from);

@@ -18,7 +18,8 @@ pub trait TickPolicy {
         true
     }
 
-    /// Counts messages of these stored sizes against those quotas: all, or none if one of them refuses.
+    /// Counts messages of these stored sizes against those quotas: all, or none if one of them
+    /// refuses.
     fn admit(&self, _source: &str, _target: &str, _stored_bytes: &[u32]) -> bool {
         true
     }

@@ -1,5 +1,5 @@
-//! No message leaves a queue for a reason that nobody has asked for. The harness checks after each command that
-//! the books balance.
+//! No message leaves a queue for a reason that nobody has asked for. The harness checks after each
+//! command that the books balance.
 
 use std::collections::BTreeSet;
 

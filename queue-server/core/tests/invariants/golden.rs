@@ -1,5 +1,6 @@
 //! Binary formats of commands, replies and rows. Logs and stores contain them, so they may
-//! only gain fields and variants. The first byte of a row's key is its *kind*; `src/storage/keys.rs` lists the kinds.
+//! only gain fields and variants. The first byte of a row's key is its *kind*;
+//! `src/storage/keys.rs` lists the kinds.
 
 use core::fmt::{Debug, Write as _};
 use tercet_queue_core::IdempotencyKey;

@@ -1,5 +1,6 @@
-//! Queues with more lanes than one step visits. What concerns all lanes takes effect at once, writes
-//! a limited number of rows, and is finished by ticks. The state is reloaded after each step.
+//! Queues with more lanes than one step visits. What concerns all lanes takes effect at once,
+//! writes a limited number of rows, and is finished by ticks. The state is reloaded after each
+//! step.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

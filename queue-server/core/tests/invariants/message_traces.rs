@@ -222,7 +222,8 @@ fn excess_events_are_erased_in_steps() {
     for _ in 0..2 * MAX_ERASED_EVENTS / 128 {
         test.run_without_reload(&Command::Send { queue, messages: vec![message("x", 0); 128] });
     }
-    // Raise the floor, the second field of the event log, so that all events but the last are dropped.
+    // Raise the floor, the second field of the event log, so that all events but the last are
+    // dropped.
     let next = std::cell::Cell::new(0);
     test.change_number(&[0x23], &[1], |number| {
         next.set(number);

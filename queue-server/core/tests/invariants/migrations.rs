@@ -731,7 +731,8 @@ fn format_of_migration_records_and_rows_is_stable() {
     assert_eq!(records, golden);
 }
 
-/// `tercet backup restore-queue` reads one instant of all shards. It takes the first that has the queue.
+/// `tercet backup restore-queue` reads one instant of all shards. It takes the first that has the
+/// queue.
 #[test]
 fn at_each_instant_one_shard_has_the_whole_queue_or_says_that_it_is_split() {
     #[derive(Clone, Copy, Debug, PartialEq)]

@@ -178,7 +178,8 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..90)
 }
 
-/// Large sends, receives and settlements in one queue. Each has a few parts, whose messages share their fate.
+/// Large sends, receives and settlements in one queue. Each has a few parts, whose messages share
+/// their fate.
 pub(crate) fn batch_steps(queue: usize) -> impl Strategy<Value = Vec<Step>> {
     let message = prop_oneof![Just(crate::test_shard::message("x", 0)), messages()];
     let sent = (message, 1_usize..40).prop_map(|(message, count)| vec![message; count]);

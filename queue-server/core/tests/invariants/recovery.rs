@@ -1,5 +1,5 @@
-//! Shards that continue from a copy: the hold after a restore, and the traffic with other shards after
-//! a recovery.
+//! Shards that continue from a copy: the hold after a restore, and the traffic with other shards
+//! after a recovery.
 
 use tercet_machine::{Machine as _, MemoryStore, RecoveryState, Resumption, Rows, SystemCommand};
 use tercet_queue_core::limits::DOUBTFUL_TRANSIT_MS;

@@ -1,4 +1,5 @@
-//! After a jump of the time, expiry and overdue schedules wait for an operator, who can set it back.
+//! After a jump of the time, expiry and overdue schedules wait for an operator, who can set it
+//! back.
 
 use tercet_machine::{Machine as _, SystemCommand};
 use tercet_queue_core::{

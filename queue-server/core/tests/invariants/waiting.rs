@@ -1,5 +1,5 @@
-//! Messages in backoff and blocked dead letters wait without being in flight, and cost no work while
-//! they do.
+//! Messages in backoff and blocked dead letters wait without being in flight, and cost no work
+//! while they do.
 
 use tercet_machine::Machine as _;
 use tercet_queue_core::limits::{

@@ -472,8 +472,8 @@ impl Cluster {
         assert!(matches!(reply, Reply::Sent { .. }), "{reply:?}");
     }
 
-    /// Asserts that only one shard has the queue, that lookups end there, and that its name can be freed.
-    /// Returns that shard and the number of the queue's messages.
+    /// Asserts that only one shard has the queue, that lookups end there, and that its name can be
+    /// freed. Returns that shard and the number of the queue's messages.
     fn only_copy(&mut self, name: &str) -> (u32, usize) {
         self.wait_a_minute();
         let holders = self.holders(name);

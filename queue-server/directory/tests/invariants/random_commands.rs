@@ -1,4 +1,5 @@
-//! Random commands of all kinds on a few names. A refused one changes nothing, and a restart loses nothing.
+//! Random commands of all kinds on a few names. A refused one changes nothing, and a restart loses
+//! nothing.
 
 use proptest::prelude::*;
 use tercet_machine::{FeatureLevel, LogIndex, MemoryStore, ShardId, TimestampMs};
@@ -15,7 +16,8 @@ const NAMES: [&str; 4] = ["a-1", "a-2", "b", "not valid"];
 const PATTERNS: [&str; 4] = ["a-*", "b", "*", "*a"];
 const IDS: [&str; 4] = ["AKIDone", "AKIDtwo", "role/one", "not valid"];
 
-/// One command of each kind. `subject` selects its name, pattern or id, and `token` is of the last assignment.
+/// One command of each kind. `subject` selects its name, pattern or id, and `token` is of the last
+/// assignment.
 fn commands(subject: usize, number: u8, token: u64, now: TimestampMs) -> Vec<DirectoryCommand> {
     let name = NAMES[subject];
     let pattern = PATTERNS[subject];

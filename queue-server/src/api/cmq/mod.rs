@@ -216,7 +216,8 @@ impl Cmq {
     ) -> CmqResult<Vec<Option<CmqError>>> {
         check_queue_name(queue)?;
 
-        // A handle of CMQ is only the delivery number, and expires with the visibility timeout. Source: 406/5841.
+        // A handle of CMQ is only the delivery number, and expires with the visibility timeout.
+        // Source: 406/5841.
         let settlements = handles
             .iter()
             .map(|&delivery_number| Settlement {
@@ -260,8 +261,8 @@ impl Cmq {
         Ok(self.call(caller, NameKind::Topic, call).await?.ids)
     }
 
-    /// Commits half messages or rolls them back. Returns one entry for each decision: its error, or `None` on
-    /// success.
+    /// Commits half messages or rolls them back. Returns one entry for each decision: its error, or
+    /// `None` on success.
     pub(crate) async fn confirm(
         &self,
         caller: &Caller,

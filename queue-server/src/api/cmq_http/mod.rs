@@ -160,8 +160,9 @@ impl CmqHttp {
     async fn run(&self, call: SignedCall) -> CmqResult<Fields> {
         let SignedCall { action, pairs, caller, request_bytes, idempotency_key } = call;
 
-        // A call is charged while it waits for admission. An exhausted budget is reported only afterwards,
-        // because a call that is shed gets a delayed refusal, which slows its caller down.
+        // A call is charged while it waits for admission. An exhausted budget is reported only
+        // afterwards, because a call that is shed gets a delayed refusal, which slows its caller
+        // down.
         let permit = self.charge(&caller, request_bytes);
         if let Err(throttled) =
             self.cmq.service.admit(&caller, CallClass::of_action(action.name)).await

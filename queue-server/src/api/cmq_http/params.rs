@@ -38,8 +38,8 @@ impl<'a> Params<'a> {
         self.text(name).ok_or_else(|| codes::MISSING_PARAMETER.about(name))
     }
 
-    /// Fails if the request has the parameter `name`, which would have no effect. `reason` continues
-    /// a sentence that begins with that name.
+    /// Fails if the request has the parameter `name`, which would have no effect. `reason`
+    /// continues a sentence that begins with that name.
     pub(super) fn refuse(&self, name: &str, reason: &str) -> CmqResult<()> {
         // A client that writes all its fields sends 0 for those that are not set.
         if self.text(name).is_some_and(|text| text != "0") {
@@ -131,8 +131,8 @@ impl<'a> Params<'a> {
     }
 }
 
-/// Parses the index of a list element. A sign or a leading zero is refused, so that two names cannot mean the
-/// same element.
+/// Parses the index of a list element. A sign or a leading zero is refused, so that two names
+/// cannot mean the same element.
 fn parse_index(text: &str) -> Option<u32> {
     if text != "0" && text.starts_with(['0', '+']) {
         return None;

@@ -42,11 +42,11 @@ use crate::service::{KeyRing, Origin};
 const MAX_CALLS: usize = 256;
 /// Total size of the requests of the concurrent calls on one connection.
 const MAX_CALL_BYTES: usize = 8 * MAX_ENVELOPE_BYTES;
-/// Responses that are buffered for a client that does not read. A call starts only when the channel has a free
-/// slot for its response, so no result waits outside the memory budget.
+/// Responses that are buffered for a client that does not read. A call starts only when the channel
+/// has a free slot for its response, so no result waits outside the memory budget.
 const MAX_WAITING_RESPONSES: usize = MAX_CALLS + 8;
-/// What a call is charged in the request budget besides its frame, until its response is written. This
-/// covers a response that is too small for the response budget.
+/// What a call is charged in the request budget besides its frame, until its response is written.
+/// This covers a response that is too small for the response budget.
 const CALL_BYTES: usize = 2 * 1024 + MIN_COUNTED_RESPONSE_BYTES;
 /// Queues for which one connection receives transaction checks. Half messages to further queues are
 /// refused. Calls that have already started may exceed the limit, by less than [`MAX_CALLS`].
@@ -166,7 +166,8 @@ impl Connection {
         let mut closing = std::pin::pin!(self.cmq.service.node().shutdown().closing());
 
         loop {
-            // Backpressure: a request is read only below the limits on calls, and with a slot for its response.
+            // Backpressure: a request is read only below the limits on calls, and with a slot for
+            // its response.
             let is_below_limits =
                 self.in_flight.len() < MAX_CALLS && self.in_flight_bytes < MAX_CALL_BYTES;
             let slots = self.slots_needed();
@@ -395,7 +396,8 @@ fn half_queue(request: &Envelope) -> Option<String> {
     }
 }
 
-/// Reads the next request. If it exceeds the budget, only as much of it is kept as its refusal needs.
+/// Reads the next request. If it exceeds the budget, only as much of it is kept as its refusal
+/// needs.
 async fn read_request(
     stream: &mut (impl AsyncRead + Unpin),
     budget: &OnceLock<Budget>,
@@ -428,8 +430,8 @@ async fn read_request(
     Ok(Some(ChargedRequest { request, charge: Err(refusal) }))
 }
 
-/// Returns the size of the envelope that follows `head`, and a permit for it if the budget allows. Before the
-/// login there is no budget, and only small frames are accepted.
+/// Returns the size of the envelope that follows `head`, and a permit for it if the budget allows.
+/// Before the login there is no budget, and only small frames are accepted.
 fn reserve_frame(
     head: [u8; HEAD_BYTES],
     budget: &OnceLock<Budget>,

@@ -28,10 +28,10 @@ fn invalid_data(what: &'static str) -> Error {
     Error::new(ErrorKind::InvalidData, what)
 }
 
-/// Reads the next frame, and waits up to `idle` for its first byte. `admit` gets the head, and returns
-/// the size of the envelope and a permit for it. Without a permit, all but the first
-/// [`MAX_LOGIN_BYTES`] are discarded. Returns `None` if the client has closed the connection. Fails if
-/// the frame is not admitted or too slow; the connection cannot be used after that.
+/// Reads the next frame, and waits up to `idle` for its first byte. `admit` gets the head, and
+/// returns the size of the envelope and a permit for it. Without a permit, all but the first
+/// [`MAX_LOGIN_BYTES`] are discarded. Returns `None` if the client has closed the connection. Fails
+/// if the frame is not admitted or too slow; the connection cannot be used after that.
 pub(super) async fn read<P>(
     stream: &mut (impl AsyncRead + Unpin),
     idle: Duration,

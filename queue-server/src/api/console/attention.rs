@@ -1,4 +1,5 @@
-//! The console's start page: the problems and the fullest queues, among those that the caller may read.
+//! The console's start page: the problems and the fullest queues, among those that the caller may
+//! read.
 
 use std::cmp::Reverse;
 

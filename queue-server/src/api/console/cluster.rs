@@ -136,7 +136,8 @@ fn shard_json(views: &[NodeView], id: u32) -> Value {
     })
 }
 
-/// A node's replica of a shard, if it has one. `committed` is the leader's commit index, if there is a leader.
+/// A node's replica of a shard, if it has one. `committed` is the leader's commit index, if there
+/// is a leader.
 fn replica_json(view: &NodeView, shard: u32, committed: Option<u64>) -> Option<Value> {
     let replica = view.replica(shard)?;
     // The nodes answer at different times, so a replica may be ahead of the leader's index.

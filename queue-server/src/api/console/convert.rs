@@ -134,8 +134,8 @@ json!({"topic": published.topic, "id": published.message_id, "tags": published.t
     })
 }
 
-/// An event of a message. A delivery number that may still be valid is reduced to its last digits: enough
-/// to find it in a consumer's log, and not enough to acknowledge with it.
+/// An event of a message. A delivery number that may still be valid is reduced to its last digits:
+/// enough to find it in a consumer's log, and not enough to acknowledge with it.
 pub(super) fn event(event: &MessageEvent) -> Value {
     let detail = event.detail.to_string();
     let displayed = if event.kind == "received" { mask_digits(&detail) } else { detail };

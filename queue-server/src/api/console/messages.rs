@@ -1,6 +1,6 @@
 //! The console's handlers for messages. Searching and showing messages does not receive them. An
-//! operator can delete, retry and move messages by their ids, and can send, receive, acknowledge and
-//! nack a message as a test. The API's name for a nack is *release*.
+//! operator can delete, retry and move messages by their ids, and can send, receive, acknowledge
+//! and nack a message as a test. The API's name for a nack is *release*.
 
 use axum::extract::Query;
 use axum::{Extension, Json};
@@ -266,8 +266,8 @@ pub(super) struct ReceiptForm {
     failed: bool,
 }
 
-/// Fails if the lease has ended. An ack or a nack could then succeed without an effect, and the page would
-/// report something that has not happened.
+/// Fails if the lease has ended. An ack or a nack could then succeed without an effect, and the
+/// page would report something that has not happened.
 fn check_lease(console: &ConsoleRequest, form: &ReceiptForm) -> Result<(), ConsoleError> {
     if form.lease_until_ms.is_some_and(|end_ms| end_ms <= now_ms(console)) {
         return Err(ConsoleError::invalid(

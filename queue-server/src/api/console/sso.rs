@@ -1,5 +1,6 @@
-//! Single sign-on: people sign in at an issuer of OpenID Connect, with PKCE, and get sessions of the roles that
-//! trust them. The browser keeps the verifier and the state, so any node can finish a sign-in.
+//! Single sign-on: people sign in at an issuer of OpenID Connect, with PKCE, and get sessions of
+//! the roles that trust them. The browser keeps the verifier and the state, so any node can finish
+//! a sign-in.
 //!
 //! ```text
 //!  GET sso ─> the issuer's page ─> /console?code=… ─> POST sso ─> the issuer's token ─> sessions

@@ -159,7 +159,8 @@ pub(super) async fn subscribe(
     let endpoint =
         if is_url { Endpoint::Url(form.endpoint) } else { Endpoint::Queue(form.endpoint) };
     let scope = if form.filters_body { FilterScope::Body } else { FilterScope::Unspecified };
-    // Only a URL gets the retries of SNS. With them, a queue whose name is mistyped would not be refused.
+    // Only a URL gets the retries of SNS. With them, a queue whose name is mistyped would not be
+    // refused.
     let strategy = if is_url && has_sns_format {
         RetryStrategy::DeliveryPolicy
     } else {

@@ -1,5 +1,5 @@
-//! Authenticates gRPC calls by their headers, before their bodies are read, and limits the memory that a
-//! call may use.
+//! Authenticates gRPC calls by their headers, before their bodies are read, and limits the memory
+//! that a call may use.
 //!
 //! The name of the queue is in the body, so the service checks the permission later.
 
@@ -61,7 +61,8 @@ pub(crate) struct CallAuthentication {
     is_keyless: bool,
     budgets: ApiBudgets,
     token_sessions: Option<TokenSessions>,
-    /// A budget for the health checks of each connection, so that other traffic cannot make a probe fail.
+    /// A budget for the health checks of each connection, so that other traffic cannot make a probe
+    /// fail.
     health_checks: SharedBudget,
 }
 
@@ -73,7 +74,8 @@ impl CallAuthentication {
         Self { keys, is_keyless, budgets, token_sessions: None, health_checks }
     }
 
-    /// Accepts the tokens of these issuers for roles. A test server that accepts any key needs none.
+    /// Accepts the tokens of these issuers for roles. A test server that accepts any key needs
+    /// none.
     pub(crate) fn with_federation(mut self, federation: Arc<Federation>) -> Self {
         if !self.keys.accepts_any_key() {
             self.token_sessions = Some(TokenSessions::new(federation));
@@ -135,7 +137,8 @@ fn node_caller(path: &str, headers: &HeaderMap, peer: &PeerInfo) -> Option<Calle
     Some(Caller::keyless(&peer.caller_name(), origin_of(headers, peer)))
 }
 
-/// The caller, if it is a queue node, has proved the backup key, and calls a method that a backup needs.
+/// The caller, if it is a queue node, has proved the backup key, and calls a method that a backup
+/// needs.
 fn backup_caller(
     keys: &BackupKeys,
     path: &str,

@@ -89,9 +89,9 @@ pub(super) async fn consume(
     Ok(replies.boxed())
 }
 
-/// Turns an authentication failure on an open stream into a retryable error. A stream can outlive the
-/// credentials with which it was opened, and its client may have newer ones by now. If not, its retry is
-/// refused.
+/// Turns an authentication failure on an open stream into a retryable error. A stream can outlive
+/// the credentials with which it was opened, and its client may have newer ones by now. If not, its
+/// retry is refused.
 fn for_open_stream(status: Status) -> Status {
     if status.code() != Code::Unauthenticated {
         return status;

@@ -1,8 +1,8 @@
 //! The `Exchange` rpc carries many calls on one stream, and answers each as soon as it completes.
 //!
-//! One task runs the calls of a stream. They start in the order in which they came, so at the leader
-//! the sends of a producer stay in their order. A call that waits, for an fsync or a message, does
-//! not delay the others.
+//! One task runs the calls of a stream. They start in the order in which they came, so at the
+//! leader the sends of a producer stay in their order. A call that waits, for an fsync or a
+//! message, does not delay the others.
 
 use std::fmt::Display;
 use std::future::pending;
@@ -29,8 +29,8 @@ use crate::api::budget::message_error_status;
 use crate::api::limits::MAX_GRPC_STREAMS;
 use crate::service::{CallClass, Caller, QueueService, ServiceError, ServiceOperation as _};
 
-/// Calls on one stream that are running, or whose replies are unread. A call starts only when the reply
-/// channel has a free slot for it, so no result waits outside the memory budget.
+/// Calls on one stream that are running, or whose replies are unread. A call starts only when the
+/// reply channel has a free slot for it, so no result waits outside the memory budget.
 const MAX_CALLS: usize = MAX_GRPC_STREAMS as usize;
 
 /// A reply with the permit of its request. The permit is kept until the client has read the reply,
@@ -69,8 +69,8 @@ async fn serve(
     mut replies: ReplySender<ChargedReply>,
 ) {
     // `FuturesUnordered` wakes its own task after polling all its futures in one pass, which would
-    // cost a thread switch whenever only one call is in flight. The set therefore contains one extra
-    // future that never completes, and `len() > 1` means that a call is in flight.
+    // cost a thread switch whenever only one call is in flight. The set therefore contains one
+    // extra future that never completes, and `len() > 1` means that a call is in flight.
     let mut in_flight = FuturesUnordered::from_iter([pending().boxed()]);
     let mut is_open = true;
 

@@ -36,7 +36,8 @@ impl AdaptedReply for ListSubscriptionsReply {
     }
 }
 
-/// Drops the items that do not fit into a reply. If there were any, returns the last one that stays.
+/// Drops the items that do not fit into a reply. If there were any, returns the last one that
+/// stays.
 fn shorten_page<M: Message>(items: &mut Vec<M>) -> Option<&M> {
     let mut budget = ReplyBudget::default();
     let first_excess = items.iter().position(|item| !budget.try_reserve(item))?;

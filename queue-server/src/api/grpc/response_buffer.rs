@@ -163,10 +163,11 @@ impl<T> ReplySender<T> {
         self.sender.capacity() >= count
     }
 
-    /// Waits until [`Self::has_capacity`]. If the client is gone or reads nothing, frees its unread replies and
-    /// returns `false`.
+    /// Waits until [`Self::has_capacity`]. If the client is gone or reads nothing, frees its unread
+    /// replies and returns `false`.
     pub(super) async fn wait_for_capacity(&mut self, count: usize) -> bool {
-        // All slots are promised to running calls. The caller drops this future when one of them ends.
+        // All slots are promised to running calls. The caller drops this future when one of them
+        // ends.
         if count > self.sender.max_capacity() {
             return std::future::pending().await;
         }

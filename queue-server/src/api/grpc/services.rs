@@ -1,7 +1,7 @@
 //! The gRPC services: each method is one operation of the queue service.
 //!
-//! tonic's generated servers would compile its whole call path once for each method. Here it handles
-//! only bytes, and a [`Method`] decodes and encodes them.
+//! tonic's generated servers would compile its whole call path once for each method. Here it
+//! handles only bytes, and a [`Method`] decodes and encodes them.
 
 use std::sync::LazyLock;
 
@@ -130,8 +130,8 @@ fn run_receive<'a>(
     })
 }
 
-/// Applies the defaults of a client's receive. gRPC's retries resend the same bytes, so `first_attempt` cannot
-/// be trusted.
+/// Applies the defaults of a client's receive. gRPC's retries resend the same bytes, so
+/// `first_attempt` cannot be trusted.
 pub(super) fn with_defaults(call: ReceiveRequest) -> ReceiveRequest {
     ReceiveRequest { max_messages: call.max_messages.max(1), first_attempt: false, ..call }
 }

@@ -1,5 +1,6 @@
-//! A gRPC client assumes a role by sending its OIDC token with each call. It needs no STS, and only has to
-//! renew the token. The node exchanges the token for a session, and caches that for the next calls.
+//! A gRPC client assumes a role by sending its OIDC token with each call. It needs no STS, and only
+//! has to renew the token. The node exchanges the token for a session, and caches that for the next
+//! calls.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use tokio::time::Instant;
 use crate::oidc::{Federation, OidcError};
 use crate::service::{Caller, KeyRing, Origin, ServiceError, ServiceRefusal, ServiceResult};
 
-/// After this time a token is verified again. A stream that is open keeps its session until that ends.
+/// After this time a token is verified again. A stream that is open keeps its session until that
+/// ends.
 const REUSE_TIME: Duration = Duration::from_secs(30);
 /// An entry takes about 500 bytes. Beyond this number, tokens are verified more often.
 const MAX_SESSIONS: NonZeroUsize = NonZeroUsize::new(10_000).expect("it is not zero");

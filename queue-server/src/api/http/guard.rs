@@ -1,5 +1,5 @@
-//! The checks before and after every HTTP request, whatever its protocol: proxy headers, CORS and cross-site
-//! requests, and the memory of the connection's read buffer.
+//! The checks before and after every HTTP request, whatever its protocol: proxy headers, CORS and
+//! cross-site requests, and the memory of the connection's read buffer.
 
 use std::net::IpAddr;
 
@@ -67,7 +67,8 @@ impl Guard {
         }
     }
 
-    /// Runs before a request is routed. It removes proxy headers that do not come from a trusted proxy.
+    /// Runs before a request is routed. It removes proxy headers that do not come from a trusted
+    /// proxy.
     pub(crate) fn check(&self, connection: &HttpConnection, request: &mut Request) -> Checked {
         if !connection.peer.is_proxy() {
             for name in &PROXY_HEADERS {
@@ -101,7 +102,8 @@ impl Guard {
             cors.allow(response.headers_mut());
         }
 
-        // A proxy's connection carries the requests of many callers, so none of them is charged for the next.
+        // A proxy's connection carries the requests of many callers, so none of them is charged for
+        // the next.
         if let Some(owner) = peer.protection.owner()
             && !peer.is_proxy()
         {
@@ -140,7 +142,8 @@ impl Guard {
         cross_site(request).map(|reason| format!("{reason}\n"))
     }
 
-    /// As [`Self::refusal`], for the test server. Programs may call it by any name, such as that of a container.
+    /// As [`Self::refusal`], for the test server. Programs may call it by any name, such as that of
+    /// a container.
     fn dev_refusal(&self, request: &Request) -> Option<&'static str> {
         let path = request.uri().path();
         let is_post = request.method() == Method::POST;
@@ -192,8 +195,8 @@ fn host_name(authority: &str) -> Option<String> {
     Some(authority.parse::<Authority>().ok()?.host().to_ascii_lowercase())
 }
 
-/// Whether a browser may be coming back from an issuer, with the code of a single sign-on in the query. It gets
-/// only the console's page, which checks that it has begun that sign-on.
+/// Whether a browser may be coming back from an issuer, with the code of a single sign-on in the
+/// query. It gets only the console's page, which checks that it has begun that sign-on.
 fn returns_from_sign_on(request: &Request) -> bool {
     request.method() == Method::GET
         && request.uri().path() == "/console"

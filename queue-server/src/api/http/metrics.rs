@@ -215,7 +215,8 @@ fn add_queue_counters(page: &mut MetricsPage, queues: &[QueueSample]) {
     add_requests(page, "queue_", queues);
 }
 
-/// One series for each reason. To limit the number of series, a rare reason appears only once it has occurred.
+/// One series for each reason. To limit the number of series, a rare reason appears only once it
+/// has occurred.
 fn departures(labels: &Labels, totals: QueueTotals) -> Vec<(Labels, u64)> {
     let mut series = Vec::new();
     for reason in Departure::ALL {

@@ -1,5 +1,5 @@
-//! Charges the read buffer of an HTTP connection to a memory budget. A large request makes the buffer grow,
-//! and it never shrinks.
+//! Charges the read buffer of an HTTP connection to a memory budget. A large request makes the
+//! buffer grow, and it never shrinks.
 
 use std::io::{Error, IoSlice};
 use std::pin::Pin;

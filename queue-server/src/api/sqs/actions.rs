@@ -67,8 +67,8 @@ pub(super) type ActionFuture<'a> = BoxFuture<'a, SqsResult<EncodedResponse>>;
 
 /// Starts the action `$method` of a call, with the parameters that the method declares.
 ///
-/// The second form is for an action on a queue URL. It also names the type of the parameters, and the
-/// permission that the action needs on the queue.
+/// The second form is for an action on a queue URL. It also names the type of the parameters, and
+/// the permission that the action needs on the queue.
 macro_rules! action {
     ($call:ident.$method:ident($params:ident)) => {
         Box::pin(async move { Ok($call.encode(&$call.$method($params.decode()?).await?)) })
@@ -162,8 +162,8 @@ impl SqsCall<'_> {
         }
     }
 
-    /// Identifies the call across the retries of an AWS SDK, which repeat its invocation id. The key
-    /// is empty if the client sent no invocation id.
+    /// Identifies the call across the retries of an AWS SDK, which repeat its invocation id. The
+    /// key is empty if the client sent no invocation id.
     pub(super) fn idempotency_key(&self) -> String {
         let invocation = header(self.parts, "amz-sdk-invocation-id");
         if invocation.is_empty() {
@@ -181,8 +181,8 @@ impl SqsCall<'_> {
         BASE64_STANDARD_NO_PAD.encode(&digest.finalize()[..16])
     }
 
-    /// The idempotency key of a send or a publish. Under chaos there is none, so that a retry is a second
-    /// message, as at AWS.
+    /// The idempotency key of a send or a publish. Under chaos there is none, so that a retry is a
+    /// second message, as at AWS.
     pub(super) fn key_of_send(&self) -> String {
         if self.chaos.is_some() { String::new() } else { self.idempotency_key() }
     }
@@ -196,7 +196,8 @@ impl SqsCall<'_> {
         format!("{}/{ACCOUNT}/{queue}", self.server_url())
     }
 
-    /// The scheme, host and port that the caller sees. Only trusted proxies can send `X-Forwarded-*`.
+    /// The scheme, host and port that the caller sees. Only trusted proxies can send
+    /// `X-Forwarded-*`.
     pub(super) fn server_url(&self) -> String {
         let scheme = match forwarded(self.parts, "x-forwarded-proto") {
             scheme @ ("http" | "https") => scheme,
@@ -213,7 +214,8 @@ impl SqsCall<'_> {
         arn("sqs", self.region, queue)
     }
 
-    /// The ARN of a queue. It keeps the spelling that a client has `written`, if that still names this queue.
+    /// The ARN of a queue. It keeps the spelling that a client has `written`, if that still names
+    /// this queue.
     pub(super) fn queue_arn_as(&self, written: Option<&str>, queue: &str) -> String {
         match written {
             Some(arn) if queue_in_arn(arn) == Some(queue) => arn.to_owned(),

@@ -115,8 +115,8 @@ impl EntryIds {
     }
 }
 
-/// Returns one result for each entry, in order. An invalid entry keeps its error. `outcomes` has one item
-/// for each valid entry, and `merge` combines the two into a result.
+/// Returns one result for each entry, in order. An invalid entry keeps its error. `outcomes` has
+/// one item for each valid entry, and `merge` combines the two into a result.
 pub(super) fn merge_results<E, O, T>(
     entries: impl IntoIterator<Item = SqsResult<E>>,
     outcomes: impl IntoIterator<Item = O>,

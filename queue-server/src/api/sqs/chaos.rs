@@ -1,8 +1,8 @@
 //! `tercet dev --chaos`: does on purpose what SQS is allowed to do, and Tercet normally does not.
 //!
 //! The choices come from one seeded generator, so the same calls in the same order meet the same
-//! events. FIFO queues keep their guarantees, so their calls can only fail. Duplicates are injected by the
-//! service, not here.
+//! events. FIFO queues keep their guarantees, so their calls can only fail. Duplicates are injected
+//! by the service, not here.
 //!
 //! Source: "Amazon SQS at-least-once delivery" and "Amazon SQS short and long polling" in the SQS
 //! Developer Guide.
@@ -101,8 +101,8 @@ impl Chaos {
         }
 
         let wanted = request.max_messages as usize;
-        // To reorder, receive more messages than wanted and put the surplus back. That needs a lease, and
-        // the surplus would count against a rate limit.
+        // To reorder, receive more messages than wanted and put the surplus back. That needs a
+        // lease, and the surplus would count against a rate limit.
         let has_lease = request.lease_ms.unwrap_or(attributes.visibility_timeout_s.into()) > 0;
         let tenant_rates = attributes.tenants.values().filter_map(|limits| limits.max_rate);
         let mut rates = tenant_rates.chain([attributes.max_rate, attributes.tenant_max_rate]);

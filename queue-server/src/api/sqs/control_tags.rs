@@ -2,8 +2,8 @@
 //! are ordinary tags, so the same code runs there.
 //!
 //! Terraform expects a tag to read back as it was written. So if a value is not in its usual form,
-//! or is the default, its original spelling is stored in the metadata. That spelling is shown for as
-//! long as it still means the attribute's value.
+//! or is the default, its original spelling is stored in the metadata. That spelling is shown for
+//! as long as it still means the attribute's value.
 
 use std::collections::BTreeMap;
 

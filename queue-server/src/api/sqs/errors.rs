@@ -129,7 +129,8 @@ impl SqsErrorKind {
 pub(super) struct SqsError {
     pub(super) kind: SqsErrorKind,
     pub(super) message: String,
-    /// Whether the failure is already in the log. A shed call is logged before its refusal is delayed.
+    /// Whether the failure is already in the log. A shed call is logged before its refusal is
+    /// delayed.
     pub(super) is_logged: bool,
 }
 

@@ -97,7 +97,8 @@ pub(crate) struct Sqs {
     federation: Option<Arc<Federation>>,
 }
 
-/// The state of one request until its response is built. The later fields are filled in as it is decoded.
+/// The state of one request until its response is built. The later fields are filled in as it is
+/// decoded.
 struct Exchange<'a> {
     connection: &'a HttpConnection,
     parts: &'a Parts,
@@ -156,8 +157,9 @@ impl Sqs {
             || queue_in_path(request.uri().path()).is_some()
     }
 
-    /// Returns the request as `Ok` if it is an unsigned query of this API, and as `Err` if it is for CMQ or
-    /// another protocol. For the path `/`, only the body shows the difference, so it is read here.
+    /// Returns the request as `Ok` if it is an unsigned query of this API, and as `Err` if it is
+    /// for CMQ or another protocol. For the path `/`, only the body shows the difference, so it is
+    /// read here.
     pub(super) async fn recognize_unsigned(
         &self,
         connection: &HttpConnection,
@@ -237,8 +239,8 @@ impl Sqs {
         self.respond(exchange, result)
     }
 
-    /// Picks the dialect (SQS, SNS or STS) from the scope of the signature, and runs the request. The links of
-    /// SNS and `AssumeRoleWithWebIdentity` need no signature.
+    /// Picks the dialect (SQS, SNS or STS) from the scope of the signature, and runs the request.
+    /// The links of SNS and `AssumeRoleWithWebIdentity` need no signature.
     async fn run(&self, exchange: &mut Exchange<'_>, body: Body) -> SqsResult<EncodedResponse> {
         let Exchange { parts, query, .. } = *exchange;
         let claimed = SigV4::parse(parts, query);
@@ -320,8 +322,9 @@ impl Sqs {
             .await
     }
 
-    /// The fast path of load shedding, before the body is read and the signature is checked. Only the JSON
-    /// protocol has its action in a header. If the call is shed, returns the name that its caller claims.
+    /// The fast path of load shedding, before the body is read and the signature is checked. Only
+    /// the JSON protocol has its action in a header. If the call is shed, returns the name that its
+    /// caller claims.
     fn shed_early(&self, exchange: &Exchange<'_>, claimed: Option<&SigV4<'_>>) -> Option<String> {
         let class = CallClass::of_action(json_action(exchange.parts));
         if exchange.protocol != SqsProtocol::Json || class != CallClass::Other {
@@ -426,8 +429,9 @@ impl Sqs {
         response
     }
 
-    /// Waits until the node's shards are open, but only during its first seconds. A node accepts connections
-    /// before that, and failing at once would use up the three attempts that SDKs make by default.
+    /// Waits until the node's shards are open, but only during its first seconds. A node accepts
+    /// connections before that, and failing at once would use up the three attempts that SDKs make
+    /// by default.
     async fn wait_for_start(&self) {
         let node = self.service.node();
         while node.replica().uptime() < CALL_TIMEOUT {
@@ -471,8 +475,8 @@ impl Sqs {
 
     /// Verifies the signature, and then its time.
     ///
-    /// The signature covers the host name. A proxy that rewrites `Host` puts the original value into
-    /// `X-Forwarded-Host`, so both headers are tried.
+    /// The signature covers the host name. A proxy that rewrites `Host` puts the original value
+    /// into `X-Forwarded-Host`, so both headers are tried.
     fn authenticate(
         &self,
         exchange: &Exchange<'_>,
@@ -549,8 +553,8 @@ fn decode_action<'a>(
         )));
     }
 
-    // Sends are exempt: they validate and free their lists at once, and the estimate would count the commas in
-    // their message bodies as values.
+    // Sends are exempt: they validate and free their lists at once, and the estimate would count
+    // the commas in their message bodies as values.
     if !action.starts_with("SendMessage") && !permit.grow(params.overhead_bytes()) {
         return Err(SqsErrorKind::RequestThrottled.because(REQUEST_BUDGET_EXHAUSTED));
     }

@@ -299,8 +299,8 @@ impl SqsCall<'_> {
         settings
     }
 
-    /// The attribute `RedrivePolicy`. It is empty without a dead-letter queue, and for a policy that goes by
-    /// age, which SQS cannot express.
+    /// The attribute `RedrivePolicy`. It is empty without a dead-letter queue, and for a policy
+    /// that goes by age, which SQS cannot express.
     fn redrive_policy(&self, attributes: &QueueAttributes) -> String {
         let Some(policy) = &attributes.dead_letter else { return String::new() };
         if policy.count() == DeadLetterCount::Age || policy.queue.is_empty() {
@@ -337,8 +337,8 @@ impl SqsCall<'_> {
         }
     }
 
-    /// Refuses a security attribute that Tercet would not enforce, unless the operator has chosen to ignore it.
-    /// `value` returns an attribute of a queue or a topic, or an empty text.
+    /// Refuses a security attribute that Tercet would not enforce, unless the operator has chosen
+    /// to ignore it. `value` returns an attribute of a queue or a topic, or an empty text.
     pub(super) fn check_protections<'v>(&self, value: impl Fn(&str) -> &'v str) -> SqsResult<()> {
         let ignored = &self.service.node().ignored_protections;
 

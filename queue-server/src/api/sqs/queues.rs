@@ -91,7 +91,8 @@ impl SqsCall<'_> {
                 let wanted = change.applied_to(current.clone());
                 self.check_same_attributes(queue, &given, &current, &wanted)?;
 
-                // AWS ignores the tags here. But a limit that is silently ignored would protect nothing.
+                // AWS ignores the tags here. But a limit that is silently ignored would protect
+                // nothing.
                 for (key, value) in tags.into_iter().filter(|(key, _)| is_control_tag(key)) {
                     control_tags::check_same(&current, key, &value)?;
                 }

@@ -89,8 +89,8 @@ impl Serialize for BodyText {
 }
 
 impl SqsCall<'_> {
-    /// If the client disconnects, this future is dropped. Leased messages then wait for the retry of
-    /// an AWS SDK. For any other client the service puts them back into the queue.
+    /// If the client disconnects, this future is dropped. Leased messages then wait for the retry
+    /// of an AWS SDK. For any other client the service puts them back into the queue.
     pub(super) async fn receive_message(
         &self,
         queue: &str,
@@ -210,8 +210,8 @@ impl SqsCall<'_> {
 
             sleep(RETRY_PAUSE).await;
             request = new_request();
-            // Another full wait could exceed the client's timeout. But a long poll must not become a short
-            // poll, which a limit would refuse.
+            // Another full wait could exceed the client's timeout. But a long poll must not become
+            // a short poll, which a limit would refuse.
             request.wait_ms = Some(request.wait_ms.unwrap_or(1).min(1));
             request.first_attempt = false;
         }

@@ -129,7 +129,8 @@ fn malformed(error: impl std::fmt::Display) -> SqsError {
     SqsErrorKind::Serialization.because(format!("The request is malformed: {}", echo(&error)))
 }
 
-/// An upper bound for [`count_json_values`]. It also counts inside strings, and is 20 times as fast.
+/// An upper bound for [`count_json_values`]. It also counts inside strings, and is 20 times as
+/// fast.
 fn count_separators(body: &[u8]) -> usize {
     let mut count = 0;
     for chunk in body.chunks(128) {

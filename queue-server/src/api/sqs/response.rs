@@ -39,8 +39,8 @@ pub(super) struct EncodedResponse {
     pub(super) body: Vec<u8>,
 }
 
-/// A buffer that reserves spare capacity after a large write. A plain vector would fit a large message body
-/// exactly, and then copy it again to add the closing quote.
+/// A buffer that reserves spare capacity after a large write. A plain vector would fit a large
+/// message body exactly, and then copy it again to add the closing quote.
 struct JsonBuffer<'a>(&'a mut Vec<u8>);
 
 impl io::Write for JsonBuffer<'_> {

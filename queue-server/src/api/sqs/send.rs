@@ -214,7 +214,8 @@ impl SqsCall<'_> {
         ))
     }
 
-    /// The message header that stores a trace: the `given` one of the message, or else that of the request.
+    /// The message header that stores a trace: the `given` one of the message, or else that of the
+    /// request.
     pub(super) fn trace_header(
         &self,
         given: Option<String>,

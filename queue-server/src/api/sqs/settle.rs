@@ -109,8 +109,9 @@ fn parse_visibility_change(params: &SettleParams, queue: &str) -> SqsResult<Sett
     Ok(Settlement::set_lease(handle, lease_ms))
 }
 
-/// As [`to_sqs_result`], for an entry of a batch. There, AWS uses another code for a message that is gone, and
-/// the workers of the Go CDK stop at any code but that one. Source: the Go CDK's recordings of AWS.
+/// As [`to_sqs_result`], for an entry of a batch. There, AWS uses another code for a message that
+/// is gone, and the workers of the Go CDK stop at any code but that one. Source: the Go CDK's
+/// recordings of AWS.
 fn to_entry_result(queue: &str, settlement: &Settlement, refusal: u32) -> SqsResult<()> {
     let mut result = to_sqs_result(queue, settlement, refusal);
     if let Err(error) = &mut result

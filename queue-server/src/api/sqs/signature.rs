@@ -99,7 +99,8 @@ impl<'a> SigV4<'a> {
             return Err(incomplete(format!("The request must be signed with {ALGORITHM}.")));
         }
 
-        // The header has three fields of the form `name=value`. A presigned URL has them as parameters.
+        // The header has three fields of the form `name=value`. A presigned URL has them as
+        // parameters.
         let mut fields = fields.split(',').flat_map(str::split_ascii_whitespace);
         let fields: [_; 3] = std::array::from_fn(|_| fields.next()?.split_once('='));
         let field = |name: &str| {
@@ -142,7 +143,8 @@ impl<'a> SigV4<'a> {
         })
     }
 
-    /// The id under which the key ring looks up the signer: the token of a session, or the id of a key pair.
+    /// The id under which the key ring looks up the signer: the token of a session, or the id of a
+    /// key pair.
     pub(super) const fn signer(&self) -> &'a str {
         if self.token.is_empty() { self.key_id } else { self.token }
     }

@@ -1,8 +1,8 @@
-//! Finds out who has signed a request. Signing keys are cached, because deriving one costs more than
-//! all other work on a signature.
+//! Finds out who has signed a request. Signing keys are cached, because deriving one costs more
+//! than all other work on a signature.
 //!
-//! Invariant: only a verified signature adds a key to the cache, and a cached key proves nothing once its
-//! key pair has expired, or no longer has the secret that the key was derived from.
+//! Invariant: only a verified signature adds a key to the cache, and a cached key proves nothing
+//! once its key pair has expired, or no longer has the secret that the key was derived from.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,8 +24,8 @@ pub(super) struct Signers {
 }
 
 impl Signers {
-    /// As [`KeyRing::authenticate`], for a signature of `string_to_sign`. The token of a session must have been
-    /// checked, and must name the key id.
+    /// As [`KeyRing::authenticate`], for a signature of `string_to_sign`. The token of a session
+    /// must have been checked, and must name the key id.
     pub(super) fn authenticate(
         &self,
         keys: &Arc<KeyRing>,

@@ -1,8 +1,8 @@
 //! What SQS does with a call that the service does not admit at once.
 //!
-//! Many workers exit when a receive or a delete is refused, and only workers can drain a backlog. So their
-//! calls wait for admission instead. A waiting call stays charged to its key pair's budget, which limits the
-//! number of such calls.
+//! Many workers exit when a receive or a delete is refused, and only workers can drain a backlog.
+//! So their calls wait for admission instead. A waiting call stays charged to its key pair's
+//! budget, which limits the number of such calls.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ const MAX_SETTLE_WAIT: Duration = Duration::from_secs(15);
 const SHORT_POLL_WAIT: Duration = Duration::from_secs(1);
 
 impl SqsCall<'_> {
-    /// Returns the request once the call is admitted, or `None` for a receive that must return no messages.
+    /// Returns the request once the call is admitted, or `None` for a receive that must return no
+    /// messages.
     /// Errors: `RequestThrottled`, and those of an invalid receive.
     pub(super) async fn throttle(
         &mut self,
@@ -37,7 +38,8 @@ impl SqsCall<'_> {
                 Ok(()) => Ok(Some((params, permit))),
                 Err(Throttled::OverRateLimit(error)) => Err(error.into()),
                 Err(Throttled::Overloaded) => {
-                    // The refusal is delayed. Free the key pair's budget first, because its deletes need it.
+                    // The refusal is delayed. Free the key pair's budget first, because its deletes
+                    // need it.
                     drop((params, permit));
                     Err(paced_refusal(self.service, self.caller.name()).await)
                 }
@@ -54,7 +56,8 @@ impl SqsCall<'_> {
         if is_admitted { Ok(Some((params, permit))) } else { Ok(None) }
     }
 
-    /// Waits for the admission of a receive, a delete or a change of visibility. Returns whether it came in time.
+    /// Waits for the admission of a receive, a delete or a change of visibility. Returns whether it
+    /// came in time.
     async fn wait_as_consumer(&self, class: CallClass, params: &EncodedParams) -> SqsResult<bool> {
         let max_wait =
             if class == CallClass::Receive { self.poll_time(params) } else { Ok(MAX_SETTLE_WAIT) };
@@ -67,7 +70,8 @@ impl SqsCall<'_> {
         let is_admitted = tokio::select! {
             biased;
             is_admitted = self.service.wait_for_admission(self.caller, class, deadline) => is_admitted,
-            // A node that is shutting down still deletes the messages that its workers have processed.
+            // A node that is shutting down still deletes the messages that its workers have
+            // processed.
             () = self.service.node().shutdown().closing() => class == CallClass::Settle,
         };
 

@@ -1,5 +1,6 @@
-//! STS's `AssumeRoleWithWebIdentity`, which AWS's SDKs call by themselves if they have `AWS_ROLE_ARN` and
-//! `AWS_WEB_IDENTITY_TOKEN_FILE`. The request is not signed: its token is its credential.
+//! STS's `AssumeRoleWithWebIdentity`, which AWS's SDKs call by themselves if they have
+//! `AWS_ROLE_ARN` and `AWS_WEB_IDENTITY_TOKEN_FILE`. The request is not signed: its token is its
+//! credential.
 
 use std::time::{Duration, UNIX_EPOCH};
 

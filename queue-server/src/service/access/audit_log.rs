@@ -1,5 +1,6 @@
-//! The entries of the audit log for calls: changes of queues, topics, subscriptions, keys, quotas and
-//! nodes, reads of messages, and every call that is denied. See [`tercet_telemetry::AuditEvent`].
+//! The entries of the audit log for calls: changes of queues, topics, subscriptions, keys, quotas
+//! and nodes, reads of messages, and every call that is denied. See
+//! [`tercet_telemetry::AuditEvent`].
 
 use std::sync::LazyLock;
 
@@ -52,7 +53,8 @@ impl AuditEntry {
 
     /// Logs the entry with the error of the call, if it has failed.
     pub(crate) fn finish(mut self, failure: Option<&ServiceError>) {
-        // A redirect is not logged. The client repeats the call at once, with a request id of that shard.
+        // A redirect is not logged. The client repeats the call at once, with a request id of that
+        // shard.
         if matches!(failure, Some(ServiceError::NotApplied { hint, .. }) if hint.shard.is_some()) {
             self.kind = None;
             return;
@@ -72,7 +74,8 @@ impl AuditEntry {
         self.event.details = FIELDS.of_request(request);
     }
 
-    /// Records what only the reply tells: the id of a new key pair, or those of the messages that were shown.
+    /// Records what only the reply tells: the id of a new key pair, or those of the messages that
+    /// were shown.
     pub(crate) fn add_reply(&mut self, reply: &impl Message) {
         let ids = FIELDS.ids_in_reply(reply);
         if !ids.is_empty() {

@@ -78,9 +78,9 @@ fn scope_of(pair: &KeyPair, permission: Permission) -> NameScope {
     NameScope { patterns: pair.patterns(permission).map(str::to_owned).collect() }
 }
 
-/// A pattern that tells the team of a key pair. In the order of preference, it is one that the pair manages,
-/// a prefix or a team from which it receives, or a whole team to which it sends. Using a single queue of a
-/// team does not make it a member.
+/// A pattern that tells the team of a key pair. In the order of preference, it is one that the pair
+/// manages, a prefix or a team from which it receives, or a whole team to which it sends. Using a
+/// single queue of a team does not make it a member.
 ///
 /// Patterns that belong to no team come last. Such a one counts if it gets a quota later.
 pub(in crate::service) fn team_of<'a>(pair: &'a KeyPair, teams: &Teams) -> Option<&'a str> {

@@ -51,8 +51,8 @@ pub(crate) struct Caller {
     key: Option<Arc<AuthenticatedKey>>,
 }
 
-/// The secret that the caller has proved to know. It is checked again at each use, because the key pair may
-/// be rotated, be revoked or expire meanwhile.
+/// The secret that the caller has proved to know. It is checked again at each use, because the key
+/// pair may be rotated, be revoked or expire meanwhile.
 struct AuthenticatedKey {
     keys: Arc<KeyRing>,
     secret: EncryptedSecret,
@@ -157,7 +157,8 @@ impl Caller {
     fn is_allowed_if(&self, allows: impl FnOnce(&KeyPair) -> bool) -> bool {
         match self.with_pair(allows) {
             Ok(Some(is_allowed)) => is_allowed,
-            // A caller without a key may do everything, and one whose key is no longer valid nothing.
+            // A caller without a key may do everything, and one whose key is no longer valid
+            // nothing.
             Ok(None) => true,
             Err(_) => false,
         }
@@ -184,7 +185,8 @@ impl Caller {
         checked
     }
 
-    /// Sets a request's scope to the names on which the caller has one of the permissions. `None` is all.
+    /// Sets a request's scope to the names on which the caller has one of the permissions. `None`
+    /// is all.
     pub(in crate::service) fn set_scope(
         &self,
         scope: &mut Option<NameScope>,

@@ -4,8 +4,8 @@
 //!  fingerprint of the key, 8 hex digits | Base64(nonce, 12 bytes | AES-256-GCM of the secret)
 //! ```
 //!
-//! The key is a file outside the data directory, so neither that nor a backup reveals a message or a
-//! secret. During a rotation the file has two lines, the old key and then the new one.
+//! The key is a file outside the data directory, so neither that nor a backup reveals a message or
+//! a secret. During a rotation the file has two lines, the old key and then the new one.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -22,7 +22,8 @@ use crate::service::access::key_file::{InvalidKeyFile, KeyFileError, read_privat
 
 const MIN_KEY_CHARS: usize = 32;
 
-/// The well-known key of local clusters, whose nodes give every local caller all permissions anyway.
+/// The well-known key of local clusters, whose nodes give every local caller all permissions
+/// anyway.
 pub(crate) static LOCAL_CLUSTER_KEY: LazyLock<ClusterKeys> =
     LazyLock::new(|| ClusterKeys(vec![ClusterKey::new("local")]));
 

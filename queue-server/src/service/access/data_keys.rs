@@ -1,5 +1,6 @@
-//! Encryption at rest. The leader *seals* each body before it proposes it, so the log, the rows, snapshots
-//! and backups contain only ciphertext. The secrets and the URLs that the cluster stores are sealed, too.
+//! Encryption at rest. The leader *seals* each body before it proposes it, so the log, the rows,
+//! snapshots and backups contain only ciphertext. The secrets and the URLs that the cluster stores
+//! are sealed, too.
 //!
 //! ```text
 //!  cluster key ──wraps──> data key ──with a random salt──> subkey ──with a counter──> sealed body
@@ -8,7 +9,8 @@
 //!  sealed body:  id of the data key, 4 | salt, 12 | counter, 8 | AES-256-GCM of the body | tag, 16
 //! ```
 //!
-//! Each process draws a salt of its own. So no nonce repeats under a key, whatever is restored or restarted.
+//! Each process draws a salt of its own. So no nonce repeats under a key, whatever is restored or
+//! restarted.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -38,7 +40,8 @@ type SubkeyName = [u8; 16];
 const HEADER_BYTES: usize = size_of::<SubkeyName>() + size_of::<u64>();
 /// At this number the cache of subkeys is cleared. Each start of a node adds one.
 const MAX_SUBKEYS: usize = 1_024;
-/// A process draws a new salt after this many bodies. Source: the limits of AES-GCM in RFC 9001, 6.6.
+/// A process draws a new salt after this many bodies. Source: the limits of AES-GCM in RFC 9001,
+/// 6.6.
 const MAX_BODIES_PER_SUBKEY: u64 = 1 << 23;
 /// How long a call waits for the first data key of a new cluster.
 const FIRST_KEY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -172,7 +175,8 @@ impl DataKeys {
         WrappedKey { id: *id, key: self.cluster_keys.encrypt(&const_hex::encode(secret)) }
     }
 
-    /// Seals a secret that is stored together with its data key, so that key need not be in use yet.
+    /// Seals a secret that is stored together with its data key, so that key need not be in use
+    /// yet.
     pub(crate) fn encrypt_under(
         &self,
         WrappedKey { id, key }: &WrappedKey,
@@ -215,7 +219,8 @@ impl DataKeys {
         Ok(sealer)
     }
 
-    /// The plaintext of a sealed body. Returns `None` if this node lacks its key, or if it was changed.
+    /// The plaintext of a sealed body. Returns `None` if this node lacks its key, or if it was
+    /// changed.
     pub(crate) fn open(&self, sealed: &[u8]) -> Option<Bytes> {
         let opened = self.try_open(sealed);
         if opened.is_some() {
@@ -266,8 +271,8 @@ impl DataKeys {
         String::from_utf8(opened.into()).ok()
     }
 
-    /// A keyed hash, by which the state machine can compare two texts that it may not read. It is the same
-    /// after each rotation.
+    /// A keyed hash, by which the state machine can compare two texts that it may not read. It is
+    /// the same after each rotation.
     pub(crate) fn hash(&self, text: &str) -> Option<String> {
         let tag = hmac::sign(self.hash_key.get()?, text.as_bytes());
         Some(const_hex::encode(&tag.as_ref()[..16]))
@@ -302,7 +307,8 @@ impl OpenedRows<'_> {
         self.lacks_key.load(Ordering::Relaxed)
     }
 
-    /// Errors: `NotApplied` if [`Self::lacks_key`], so that such a message is not reported as absent.
+    /// Errors: `NotApplied` if [`Self::lacks_key`], so that such a message is not reported as
+    /// absent.
     pub(crate) fn check_keys(&self) -> ServiceResult<()> {
         if self.lacks_key() { Err(ServiceError::not_applied(NO_DATA_KEY)) } else { Ok(()) }
     }

@@ -9,8 +9,8 @@ use crate::service::access::key_ring::pair;
 
 /// Minimum length of the operator's secret.
 const MIN_SECRET_CHARS: usize = 16;
-/// The bits of a file mode that give access to all users. The group may read a key, as it does a credential of
-/// systemd and a mounted secret of Kubernetes.
+/// The bits of a file mode that give access to all users. The group may read a key, as it does a
+/// credential of systemd and a mounted secret of Kubernetes.
 const OTHER_BITS: u32 = 0o007;
 
 /// Why a key file cannot be used.

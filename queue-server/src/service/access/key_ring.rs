@@ -42,8 +42,8 @@ pub(crate) struct KeyRing {
     fixed: Vec<KeyPair>,
     rate_limits: RateLimits,
     accepts_any_key: bool,
-    /// The stored pairs whose use has yet to be recorded in the directory. The value is whether a former
-    /// secret was used.
+    /// The stored pairs whose use has yet to be recorded in the directory. The value is whether a
+    /// former secret was used.
     used: Mutex<BTreeMap<String, bool>>,
     has_used: Notify,
 }
@@ -74,7 +74,8 @@ pub(crate) enum KeyError {
     Expired,
     #[error("the session has expired, or its role no longer trusts it; assume the role again")]
     SessionExpired,
-    /// The node cannot read the directory, for example because it is starting. The pair may be valid.
+    /// The node cannot read the directory, for example because it is starting. The pair may be
+    /// valid.
     #[error("the node is not ready to check key pairs; retry")]
     NotReady,
 }
@@ -177,8 +178,8 @@ impl KeyRing {
         read?.ok_or(KeyError::Unknown)
     }
 
-    /// Checks that a key pair has this id, or that it is the token of a session. A protocol can do this before
-    /// it reads a request's body.
+    /// Checks that a key pair has this id, or that it is the token of a session. A protocol can do
+    /// this before it reads a request's body.
     pub(crate) fn check_id(&self, id: &str) -> Result<(), KeyError> {
         if Session::is_token(id) {
             return self.verify_token(id).map(drop).map_err(|error| self.unless_behind(error));
@@ -198,7 +199,8 @@ impl KeyRing {
         if error == KeyError::Unknown && self.may_be_behind() { KeyError::NotReady } else { error }
     }
 
-    /// Checks that a valid secret of a role has signed this token, and that the session has not ended.
+    /// Checks that a valid secret of a role has signed this token, and that the session has not
+    /// ended.
     fn verify_token(&self, token: &str) -> Result<VerifiedSession, KeyError> {
         let session = Session::claimed_by(token).ok_or(KeyError::Unknown)?;
         if !session.role.starts_with(ROLE_PREFIX) {
@@ -232,7 +234,8 @@ impl KeyRing {
         self.with_pair(id, |pair, _| pair.trust.clone())?.ok_or(KeyError::Unknown)
     }
 
-    /// Begins a session of a role for `subject`, whose token the caller has checked against the role's trust.
+    /// Begins a session of a role for `subject`, whose token the caller has checked against the
+    /// role's trust.
     pub(crate) fn begin_session(
         &self,
         role: &str,
@@ -307,7 +310,8 @@ impl KeyRing {
         Ok(valid)
     }
 
-    /// The secrets of fixed pairs are encrypted under the local cluster key, and stored ones under a data key.
+    /// The secrets of fixed pairs are encrypted under the local cluster key, and stored ones under
+    /// a data key.
     fn decrypt(&self, secret: &EncryptedSecret) -> Option<String> {
         if let Some(plain) = LOCAL_CLUSTER_KEY.decrypt(secret) {
             return Some(plain);
@@ -325,7 +329,8 @@ impl KeyRing {
         self.authenticate(origin, credentials.id(), |secret| secret.as_bytes().ct_eq(given).into())
     }
 
-    /// Passes the pair `id` to `inspect`, unless it or the `session` has expired, or it no longer has `secret`.
+    /// Passes the pair `id` to `inspect`, unless it or the `session` has expired, or it no longer
+    /// has `secret`.
     pub(super) fn with_valid_pair<T>(
         &self,
         id: &str,
@@ -366,8 +371,8 @@ impl KeyRing {
         }
     }
 
-    /// Writes a failed authentication to the audit log. An unknown id is left out, because it may be
-    /// a secret in the wrong field, unless it looks like that of a revoked pair.
+    /// Writes a failed authentication to the audit log. An unknown id is left out, because it may
+    /// be a secret in the wrong field, unless it looks like that of a revoked pair.
     pub(crate) fn log_failure(&self, origin: Origin, id: &str, error: &str) {
         let is_known =
             self.check_id(id).is_ok() || (is_key_id(id) && id.len() == GENERATED_ID_BYTES);

@@ -1,8 +1,9 @@
 //! How many calls one key pair may make in a second at this node, over all protocols.
 //!
-//! This is the generic cell rate algorithm (GCRA), with reservations, which `governor` lacks. A consumer may
-//! reserve a turn instead of being refused. While other calls are being refused, such turns take only half of
-//! the rate. So a producer cannot starve a consumer, and an idle consumer cannot starve a producer.
+//! This is the generic cell rate algorithm (GCRA), with reservations, which `governor` lacks. A
+//! consumer may reserve a turn instead of being refused. While other calls are being refused, such
+//! turns take only half of the rate. So a producer cannot starve a consumer, and an idle consumer
+//! cannot starve a producer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use tokio::time::{Instant, sleep_until};
 const MAX_ENTRIES: usize = 2 * MAX_KEY_PAIRS;
 /// After an idle period, the calls of this time may arrive at once.
 const BURST: Duration = Duration::from_secs(1);
-/// After a refusal, turns take only half of the rate for this long. That covers the backoff of an SDK.
+/// After a refusal, turns take only half of the rate for this long. That covers the backoff of an
+/// SDK.
 const SHARING_TIME: Duration = Duration::from_secs(30);
 
 /// The rate limits of all key pairs.
@@ -27,7 +29,8 @@ pub(crate) struct RateLimits {
 }
 
 struct Bucket {
-    /// When the bucket is full again, if no further call comes. GCRA calls it the theoretical arrival time.
+    /// When the bucket is full again, if no further call comes. GCRA calls it the theoretical
+    /// arrival time.
     full_at: Instant,
     /// The earliest turn that a consumer can reserve.
     next_turn: Instant,
@@ -72,8 +75,8 @@ impl RateLimits {
         Ok(())
     }
 
-    /// Waits for the turn of a consumer's call, and counts it. Returns `false` at once if that would take
-    /// longer than `max_wait`.
+    /// Waits for the turn of a consumer's call, and counts it. Returns `false` at once if that
+    /// would take longer than `max_wait`.
     pub(crate) async fn take_turn(&self, id: &Arc<str>, max_wait: Duration) -> bool {
         if self.interval.is_zero() {
             return true;
@@ -92,7 +95,8 @@ impl RateLimits {
                 return false;
             }
 
-            // If the bucket fills up, the other calls do not use their half, and the turns may have all.
+            // If the bucket fills up, the other calls do not use their half, and the turns may have
+            // all.
             let is_used_up = bucket.full_at > now + BURST / 2;
             let shares = if now < bucket.shared_until && is_used_up { 2 } else { 1 };
             bucket.next_turn = turn + self.interval * shares;

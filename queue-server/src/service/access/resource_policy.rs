@@ -1,5 +1,5 @@
-//! The parts of AWS's policies of queues and topics that Tercet enforces, in every protocol: the statement
-//! that denies calls without TLS, and a dead-letter queue's `RedriveAllowPolicy`.
+//! The parts of AWS's policies of queues and topics that Tercet enforces, in every protocol: the
+//! statement that denies calls without TLS, and a dead-letter queue's `RedriveAllowPolicy`.
 
 use serde_json::Value;
 use tercet_queue_core::NameKind;
@@ -8,7 +8,8 @@ use tercet_queue_directory::Permission::{self, Manage, Operate, Read, Receive, S
 /// The key of a queue's `RedriveAllowPolicy` in its metadata.
 pub(in crate::service) const REDRIVE_ALLOW_POLICY: &str = "sqs:RedriveAllowPolicy";
 
-/// The actions that each permission stands for. An action that matches none of them counts as managing.
+/// The actions that each permission stands for. An action that matches none of them counts as
+/// managing.
 const ACTIONS: [(Permission, &[&str]); 6] = [
     (Send, &["sendmessage", "sendmessagebatch", "publish", "publishbatch"]),
     (Receive, &["receivemessage", "deletemessage", "changemessagevisibility", "receive"]),
@@ -76,7 +77,8 @@ fn only_member<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
     if members.len() == 1 && key.eq_ignore_ascii_case(name) { Some(value) } else { None }
 }
 
-/// Whether a statement is for everybody, with the one condition that `aws:SecureTransport` is false.
+/// Whether a statement is for everybody, with the one condition that `aws:SecureTransport` is
+/// false.
 fn demands_tls(statement: &Value) -> bool {
     let principal = &statement["Principal"];
     let principals = only_member(principal, "AWS").or_else(|| only_member(principal, "*"));
@@ -103,8 +105,8 @@ fn permissions_of(action: &str) -> u8 {
     if permissions == 0 { Manage as u8 } else { permissions }
 }
 
-/// Everything from the first to the last wildcard of `pattern` counts as one wildcard. That can only deny
-/// more.
+/// Everything from the first to the last wildcard of `pattern` counts as one wildcard. That can
+/// only deny more.
 fn matches_action(pattern: &str, action: &str) -> bool {
     match (pattern.find(['*', '?']), pattern.rfind(['*', '?'])) {
         (Some(first), Some(last)) => {
@@ -114,8 +116,8 @@ fn matches_action(pattern: &str, action: &str) -> bool {
     }
 }
 
-/// Whether a `RedriveAllowPolicy` lets the queue `source` use its queue for dead letters. `None` stands for a
-/// subscription. A list of queues cannot name one, so only `denyAll` refuses it.
+/// Whether a `RedriveAllowPolicy` lets the queue `source` use its queue for dead letters. `None`
+/// stands for a subscription. A list of queues cannot name one, so only `denyAll` refuses it.
 pub(in crate::service) fn allows_dead_letters(policy: &str, source: Option<&str>) -> bool {
     let policy: Value = serde_json::from_str(policy).unwrap_or_default();
     let mut arns = one_or_many(&policy["sourceQueueArns"]).iter().filter_map(Value::as_str);

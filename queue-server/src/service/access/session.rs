@@ -1,14 +1,14 @@
-//! The sessions of roles. They are stateless: the token contains the whole session, and is signed with the
-//! secret of its role. So a session ends when it expires, and at once when its role is deleted, is rotated, or
-//! no longer trusts its subject.
+//! The sessions of roles. They are stateless: the token contains the whole session, and is signed
+//! with the secret of its role. So a session ends when it expires, and at once when its role is
+//! deleted, is rotated, or no longer trusts its subject.
 //!
 //! ```text
 //!  token  = "session." Base64(JSON of the session) "." Base64(HMAC(role's secret, "token" JSON))
 //!  secret = Base64(HMAC(role's secret, "secret" JSON))
 //! ```
 //!
-//! A client of SQS or SNS signs with the secret, and sends the token beside it. In the other protocols the
-//! token stands in place of a key's id.
+//! A client of SQS or SNS signs with the secret, and sends the token beside it. In the other
+//! protocols the token stands in place of a key's id.
 
 use std::collections::BTreeMap;
 
@@ -49,8 +49,8 @@ pub(crate) struct SessionCredentials {
 }
 
 impl Session {
-    /// Only the claims are compared. Lowering a role's longest duration does not end a running session,
-    /// because an SDK renews its session by the clock, and never after an error.
+    /// Only the claims are compared. Lowering a role's longest duration does not end a running
+    /// session, because an SDK renews its session by the clock, and never after an error.
     pub(super) fn is_trusted_by(&self, trust: &Trust) -> bool {
         trust.admits(|claim| self.claims.get(claim).into_iter().flatten().map(String::as_str))
     }

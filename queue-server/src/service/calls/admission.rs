@@ -1,7 +1,8 @@
-//! Admission control: whether an authenticated call may run now. Each protocol asks once for each call.
+//! Admission control: whether an authenticated call may run now. Each protocol asks once for each
+//! call.
 //!
-//! A call is refused if its caller overloads the node, or is over its rate limit. Only consumers can drain a
-//! backlog, so their calls are delayed instead, where possible.
+//! A call is refused if its caller overloads the node, or is over its rate limit. Only consumers
+//! can drain a backlog, so their calls are delayed instead, where possible.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use crate::service::state::QueueService;
 /// The longest that a consumer's call waits for its turn. It is well below the shortest timeout of
 /// a client's attempt.
 const MAX_TURN_WAIT: Duration = Duration::from_secs(2);
-/// A receive reserves no turn that is further away than this, so deletes never queue behind many receives.
+/// A receive reserves no turn that is further away than this, so deletes never queue behind many
+/// receives.
 const MAX_RECEIVE_TURN_WAIT: Duration = Duration::from_secs(1);
 /// The first and the longest backoff of a call that has no turn yet.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
@@ -43,8 +45,8 @@ impl From<Throttled> for ServiceError {
 }
 
 impl QueueService {
-    /// Admits a call, and counts it against the rate limit. A consumer's call waits briefly for its turn, so
-    /// that a producer with the same key pair cannot starve it.
+    /// Admits a call, and counts it against the rate limit. A consumer's call waits briefly for its
+    /// turn, so that a producer with the same key pair cannot starve it.
     pub(crate) async fn admit(&self, caller: &Caller, class: CallClass) -> Result<(), Throttled> {
         if self.load_shedder().sheds(caller.name(), class) {
             let Origin { request_id: id, protocol: operation, .. } = caller.origin;

@@ -119,8 +119,8 @@ impl QueueService {
         call.conclude::<O>(self.hide_reset::<O>(resets, result))
     }
 
-    /// On a test server that was reset, creates the queue of a running worker again before its poll. Returns
-    /// the number of resets so far.
+    /// On a test server that was reset, creates the queue of a running worker again before its
+    /// poll. Returns the number of resets so far.
     async fn prepare_poll<O: ServiceOperation>(
         &self,
         call: &AuthorizedCall<'_>,
@@ -146,8 +146,8 @@ impl QueueService {
         }
     }
 
-    /// Creates a queue again if it had consumers before a reset. A worker that creates its own queue at its
-    /// start, as Celery does, would crash if the queue vanished.
+    /// Creates a queue again if it had consumers before a reset. A worker that creates its own
+    /// queue at its start, as Celery does, would crash if the queue vanished.
     pub(crate) fn restore_after_reset<'a>(
         &'a self,
         queue: &'a str,
@@ -198,8 +198,8 @@ impl QueueService {
         Ok(())
     }
 
-    /// Refuses a call without TLS if the policy of its queue or topic denies that. Whoever manages the whole
-    /// cluster can still manage it. Refuses: `PermissionDenied`.
+    /// Refuses a call without TLS if the policy of its queue or topic denies that. Whoever manages
+    /// the whole cluster can still manage it. Refuses: `PermissionDenied`.
     pub(crate) fn check_transport(
         &self,
         caller: &Caller,
@@ -230,7 +230,8 @@ impl QueueService {
         Err(denial)
     }
 
-    /// Counts a call for the queue or topic `name` as running, unless it will only wait for a leader.
+    /// Counts a call for the queue or topic `name` as running, unless it will only wait for a
+    /// leader.
     pub(crate) fn count_as_load(
         &self,
         caller: &Caller,
@@ -239,8 +240,8 @@ impl QueueService {
     ) -> Option<CountedCall> {
         let leaderless = self.leaderless_shards();
         if !leaderless.is_empty() {
-            // A call without a route may wait for any shard: a list needs all of them, and a new name
-            // needs the directory.
+            // A call without a route may wait for any shard: a list needs all of them, and a new
+            // name needs the directory.
             let route = self.router().resolve_locally(kind, name).ok()??;
             if leaderless.contains(route.shard.id()) {
                 return None;

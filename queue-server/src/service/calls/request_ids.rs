@@ -24,8 +24,8 @@ use crate::service::error::ServiceResult;
 
 /// Adds the owner and the digest to the request id, if the request has one.
 ///
-/// The digest is stored unencrypted, and a short body could be guessed from a plain hash. So `conceal`
-/// turns it into a keyed hash.
+/// The digest is stored unencrypted, and a short body could be guessed from a plain hash. So
+/// `conceal` turns it into a keyed hash.
 pub(super) fn bind_request_id<O: ServiceOperation>(
     request: &mut O,
     owner: u64,

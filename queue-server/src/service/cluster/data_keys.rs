@@ -1,7 +1,8 @@
 //! Keeps the data keys of a node in sync with the directory, and rotates them.
 //!
-//! Each node also has the wrapped keys in a file. So it can read its messages before the directory has a
-//! leader. And if the directory was recovered from a replica that lacks a key, the node can restore that key.
+//! Each node also has the wrapped keys in a file. So it can read its messages before the directory
+//! has a leader. And if the directory was recovered from a replica that lacks a key, the node can
+//! restore that key.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -67,7 +68,8 @@ impl DataKeyKeeper {
         let text = read.ok().flatten().unwrap_or_default();
         let saved: Vec<WrappedKey> = text.lines().filter_map(parse_line).collect();
 
-        // If this node has missed a rotation of the cluster key, it can unwrap only the directory's copies.
+        // If this node has missed a rotation of the cluster key, it can unwrap only the directory's
+        // copies.
         let has_foreign_file = !node.data_keys.learn(&saved);
         if !has_foreign_file && let Some(newest) = saved.last() {
             node.data_keys.activate(newest.id);
@@ -131,8 +133,8 @@ impl DataKeyKeeper {
         Ok(())
     }
 
-    /// Learns the directory's keys, and gives it those that it lacks. The outer error is temporary, and the
-    /// inner one is fatal.
+    /// Learns the directory's keys, and gives it those that it lacks. The outer error is temporary,
+    /// and the inner one is fatal.
     async fn synchronize(
         &mut self,
         directory: &RaftGroup<DirectoryMachine>,
@@ -219,7 +221,8 @@ fn parse_line(line: &str) -> Option<WrappedKey> {
     Some(WrappedKey { id: id.parse().ok()?, key: EncryptedSecret::new(key.to_owned()) })
 }
 
-/// The keys that the directory has to get: those that only this node has, or the first of a new cluster.
+/// The keys that the directory has to get: those that only this node has, or the first of a new
+/// cluster.
 fn missing_keys(keys: &DataKeys, stored: &WrappedKeys) -> Vec<WrappedKey> {
     let mut missing = keys.wrap_all();
     missing.retain(|known| stored.keys.iter().all(|key| key.id != known.id));

@@ -1,5 +1,5 @@
-//! An operator who takes a permission away must choose what happens to the outbound flows that were made
-//! with it: they are kept, or paused.
+//! An operator who takes a permission away must choose what happens to the outbound flows that were
+//! made with it: they are kept, or paused.
 
 use tercet_proto::admin::v1::FlowChoice;
 use tercet_proto::queue::v1::{ChangeFlowsRequest, Flow, FlowChange};

@@ -405,8 +405,8 @@ pub(in crate::service) async fn recover_shard(
     Ok(RecoverShardReply {})
 }
 
-/// Activates a shard that is suspended after a restore, and reports the work that has become due meanwhile.
-/// The public name of this is `ReleaseShard`.
+/// Activates a shard that is suspended after a restore, and reports the work that has become due
+/// meanwhile. The public name of this is `ReleaseShard`.
 pub(in crate::service) async fn activate_shard(
     service: &QueueService,
     call: ReleaseShardRequest,
@@ -467,8 +467,8 @@ fn outbox_backlogs(shard: &RaftGroup<QueueMachine>) -> Vec<OutboxBacklog> {
     backlogs.collect()
 }
 
-/// The status as `caller` may see it. Any key pair may read the status, but the names of queues, topics and
-/// backup targets are shown only to those that may read everything.
+/// The status as `caller` may see it. Any key pair may read the status, but the names of queues,
+/// topics and backup targets are shown only to those that may read everything.
 pub(in crate::service) fn status_for(
     service: &QueueService,
     caller: &Caller,

@@ -75,7 +75,8 @@ fn patterns_overlap(one: &str, other: &str) -> bool {
     matches_pattern(one, pattern_prefix(other)) || matches_pattern(other, pattern_prefix(one))
 }
 
-/// All quotas with their use, as this node knows them. Errors: `NotApplied` if it cannot read its directory.
+/// All quotas with their use, as this node knows them. Errors: `NotApplied` if it cannot read its
+/// directory.
 pub(crate) fn quota_statuses(service: &QueueService) -> ServiceResult<Vec<QuotaStatus>> {
     let directory = service.router().directory()?;
     let now = directory.current_time()?;

@@ -157,8 +157,8 @@ async fn open_shard<M: Machine>(
     Ok((host.into_machine(), rows))
 }
 
-/// The messages of a queue. Those that were received before come first, because they are the oldest of their
-/// groups. The visible ones follow, and then those that were sent with a delay.
+/// The messages of a queue. Those that were received before come first, because they are the oldest
+/// of their groups. The visible ones follow, and then those that were sent with a delay.
 struct Messages {
     machine: QueueMachine,
     rows: Rows,
@@ -224,7 +224,8 @@ impl Messages {
                 (None, _) => None,
             };
 
-            // The delayed messages with a position were received before, and so were listed at the start.
+            // The delayed messages with a position were received before, and so were listed at the
+            // start.
             let messages = page.messages.into_iter();
             self.page = messages
                 .filter(|view| state == PeekState::Visible || view.position.is_none())

@@ -1,5 +1,5 @@
-//! Converts what controls delivery: the limits of queues, the attributes `tercet.*` of messages, and
-//! the reasons why messages wait.
+//! Converts what controls delivery: the limits of queues, the attributes `tercet.*` of messages,
+//! and the reasons why messages wait.
 
 use jiff::Timestamp;
 use tercet_machine::TimestampMs;
@@ -145,7 +145,8 @@ impl MessageControls {
     }
 }
 
-/// The prefix is reserved in any case of its letters, so that `Tercet.Priority` is refused and not ignored.
+/// The prefix is reserved in any case of its letters, so that `Tercet.Priority` is refused and not
+/// ignored.
 fn is_reserved(name: &str) -> bool {
     name.get(..RESERVED_PREFIX.len())
         .is_some_and(|start| start.eq_ignore_ascii_case(RESERVED_PREFIX))

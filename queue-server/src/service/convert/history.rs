@@ -21,7 +21,8 @@ fn attributes(filter: &wire::MessageFilter) -> Vec<Header> {
     pairs.map(|(name, value)| Header { name, value }).collect()
 }
 
-/// Protobuf cannot tell a missing field from one with the default value, such as 0. So that means "not given".
+/// Protobuf cannot tell a missing field from one with the default value, such as 0. So that means
+/// "not given".
 fn optional<T: Default + PartialEq>(value: T) -> Option<T> {
     if value == T::default() { None } else { Some(value) }
 }

@@ -9,7 +9,8 @@ use tercet_queue_core::{AttributeChanges, Backoff, Control, Override};
 use super::controls::{InvalidControl, wire_rate};
 use super::queue::changes;
 
-/// Adds the change of one override, whose duration begins at `now`. An empty value removes the override.
+/// Adds the change of one override, whose duration begins at `now`. An empty value removes the
+/// override.
 pub(crate) fn add_override_change(
     changes: &mut AttributeChanges,
     change: wire::Override,

@@ -1,7 +1,8 @@
 //! Adds the UUIDs of messages and the receipts of deliveries to replies, for all protocols.
 //!
-//! For sends and receives, the node that was called does this, so these texts do not travel between nodes. That
-//! node knows the cluster's id, because it has found the queue in its copy of the directory.
+//! For sends and receives, the node that was called does this, so these texts do not travel between
+//! nodes. That node knows the cluster's id, because it has found the queue in its copy of the
+//! directory.
 
 use tercet_proto::ids::message_uuid;
 use tercet_proto::queue::v1::Message;

@@ -1,5 +1,5 @@
-//! Pauses, resumes, deletes and cuts flows. All shards are asked, because a subscription can outlive its
-//! topic, and then no name leads to its shard.
+//! Pauses, resumes, deletes and cuts flows. All shards are asked, because a subscription can
+//! outlive its topic, and then no name leads to its shard.
 
 use futures::future::join_all;
 use tercet_machine::{RequestId, StoreFailure};
@@ -33,8 +33,8 @@ pub(in crate::service) async fn change_flows(
         return Err(ServiceRefusal::FieldUnusable.because("change has no known value"));
     }
 
-    // Every shard gets the call, even if another one fails. So one that is down cannot keep the flows of a
-    // stolen key running in the others.
+    // Every shard gets the call, even if another one fails. So one that is down cannot keep the
+    // flows of a stolen key running in the others.
     let shards = service.router().shard_ids()?;
     let replies = join_all(shards.into_iter().map(|shard| in_shard(service, shard, &call))).await;
 
@@ -132,8 +132,8 @@ fn deletion(flow: &ShardFlow) -> Command {
     Command::SetQueueAttributes { name: flow.shown.source.clone(), changes }
 }
 
-/// Cuts a flow off from a queue that it leads into. Refuses: `InflowMissing`, also if the source does not
-/// exist.
+/// Cuts a flow off from a queue that it leads into. Refuses: `InflowMissing`, also if the source
+/// does not exist.
 pub(in crate::service) async fn cut_inflow(
     service: &QueueService,
     call: CutInflowRequest,
@@ -212,8 +212,8 @@ impl Cut {
         source: &QueueStatus,
     ) -> Result<Self, StoreFailure> {
         let mut changes = AttributeChanges { dead_letter: Some(None), ..Default::default() };
-        // Messages that wait for the target may be past the retention, and their owner has not agreed to lose
-        // them. So the retention is raised.
+        // Messages that wait for the target may be past the retention, and their owner has not
+        // agreed to lose them. So the retention is raised.
         if source.dead_letter_blocked.is_some() || source.attributes.is_flow_paused {
             changes.overrides.push(Override {
                 tenant: String::new(),

@@ -1,5 +1,6 @@
-//! Batching. Concurrent calls of one type for one queue go to its leader as one call, and become one
-//! command. An SDK sends, receives and deletes one message at a time, so a busy queue has many such calls.
+//! Batching. Concurrent calls of one type for one queue go to its leader as one call, and become
+//! one command. An SDK sends, receives and deletes one message at a time, so a busy queue has many
+//! such calls.
 //!
 //! ```text
 //!  call ─┬─ few calls of its queue are running ─────────────────────────────> unbatched to the leader
@@ -7,11 +8,13 @@
 //!                                            └─ batch refused, or no message ──────┘
 //! ```
 //!
-//! There is no linger time: a batch collects calls only while its task yields once. A call that has to
-//! wait for messages, or to follow a queue that has migrated, is retried unbatched. The leader runs an
-//! unbatched call as a batch of one. In the log, the commands of a larger batch are one `Command::Merged`.
+//! There is no linger time: a batch collects calls only while its task yields once. A call that has
+//! to wait for messages, or to follow a queue that has migrated, is retried unbatched. The leader
+//! runs an unbatched call as a batch of one. In the log, the commands of a larger batch are one
+//! `Command::Merged`.
 //!
-//! Invariant: a call is retried unbatched only if the batch has not applied it, or if it is repeatable.
+//! Invariant: a call is retried unbatched only if the batch has not applied it, or if it is
+//! repeatable.
 
 use std::sync::Arc;
 
@@ -50,16 +53,16 @@ pub(in crate::service) fn only_result<R>(
     results.pop().flatten().expect("a single command has a reply")
 }
 
-/// A call for a queue that can share a command with others of its type. Its [`Batch`] must be in the
-/// list of `register_calls`.
+/// A call for a queue that can share a command with others of its type. Its [`Batch`] must be in
+/// the list of `register_calls`.
 pub(in crate::service) trait Batchable: LeaderCall {
     /// The name under which a batch is forwarded.
     const BATCH_NAME: &'static str;
 
     fn batcher(batchers: &Batchers) -> &Batcher<Self>;
 
-    /// How much of a batch the call takes, which is at least the number of its messages. `None` means that it
-    /// cannot be batched. A batch weighs at most `MAX_BATCH`.
+    /// How much of a batch the call takes, which is at least the number of its messages. `None`
+    /// means that it cannot be batched. A batch weighs at most `MAX_BATCH`.
     ///
     /// Invariant: either all calls of this type that have a weight are idempotent, or none is.
     fn weight(&self) -> Option<usize>;
@@ -190,7 +193,8 @@ pub(in crate::service) async fn at_leader_batched<C: Batchable>(
     {
         let (caller, result) = oneshot::channel();
         if let Some(queue) = running.join(Member { call, weight: *weight, caller }) {
-            // The batch gets its own task, because a caller's task may be cancelled, or block on its connection.
+            // The batch gets its own task, because a caller's task may be cancelled, or block on
+            // its connection.
             tercet_runtime::spawn(run_next_batches::<C>(service.clone(), queue));
         }
 
@@ -288,8 +292,8 @@ async fn ask_leader<C: Batchable>(
         Err(error) => error,
     };
 
-    // After a lost answer, even a refusal is reported as an unknown outcome. Idempotent calls can still be
-    // retried then.
+    // After a lost answer, even a refusal is reported as an unknown outcome. Idempotent calls can
+    // still be retried then.
     let retries_unbatched = is_refused(&error)
         || (retries.is_in_doubt() && batch.is_idempotent() && retries.pause().await);
     if retries_unbatched {

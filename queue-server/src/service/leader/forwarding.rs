@@ -6,8 +6,8 @@
 //!                           └── retry if the queue has migrated
 //! ```
 //!
-//! [`tercet_replica::RaftNode::ask_leader`] finds the leader, and retries when it changes. An answer
-//! can be *lost* on the way: the old leader may have applied the call.
+//! [`tercet_replica::RaftNode::ask_leader`] finds the leader, and retries when it changes. An
+//! answer can be *lost* on the way: the old leader may have applied the call.
 //!
 //! Invariant: after a lost answer only a repeatable call is sent again, only to the same shard, and
 //! any failure of it has an unknown outcome.
@@ -92,7 +92,8 @@ pub(in crate::service) async fn at_leader_of<C: LeaderCall>(
     ask_leader(service, &shard, &mut call.clone(), &mut Retries::none()).await?.of::<C>()
 }
 
-/// Asks the leader of the call's shard, and follows the queue or topic if it is in another shard by now.
+/// Asks the leader of the call's shard, and follows the queue or topic if it is in another shard by
+/// now.
 async fn follow_route(
     service: &QueueService,
     call: &mut dyn AnyCall,
@@ -110,8 +111,8 @@ async fn follow_route(
     }
 }
 
-/// Decides whether a call that has failed in `shard` is retried in another shard. Returns that shard after
-/// a backoff, or the error if there is no retry.
+/// Decides whether a call that has failed in `shard` is retried in another shard. Returns that
+/// shard after a backoff, or the error if there is no retry.
 async fn next_shard(
     service: &QueueService,
     shard: ShardId,
@@ -207,10 +208,11 @@ fn target_of(call: &dyn AnyCall) -> (NameKind, &str) {
     call.target().expect("a call that is routed by name has a target")
 }
 
-/// Runs a call at this node, which leads its shard. `wait` is how long the call may block on purpose, as in
-/// a long poll.
+/// Runs a call at this node, which leads its shard. `wait` is how long the call may block on
+/// purpose, as in a long poll.
 ///
-/// Errors: `Unknown` if the call is overdue, and the shard has stalled or the grace period is over too.
+/// Errors: `Unknown` if the call is overdue, and the shard has stalled or the grace period is over
+/// too.
 pub(in crate::service) async fn with_deadline<T>(
     shard: &RaftGroup<QueueMachine>,
     wait: Duration,
@@ -325,8 +327,8 @@ pub(super) fn after_lost_answer(error: ServiceError) -> ServiceError {
     }
 }
 
-/// Checks the directory after `shard` has refused a call with `missing`. Returns that refusal, unless the
-/// route was stale: the name was freed, and belongs to another shard now.
+/// Checks the directory after `shard` has refused a call with `missing`. Returns that refusal,
+/// unless the route was stale: the name was freed, and belongs to another shard now.
 pub(in crate::service) async fn confirm_missing(
     service: &QueueService,
     shard: ShardId,

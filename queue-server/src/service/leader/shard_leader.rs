@@ -18,8 +18,8 @@ pub(crate) struct ShardLeader<'a> {
 }
 
 impl ShardLeader<'_> {
-    /// Proposes a command to a shard that this node leads. A refusal of the state machine becomes an
-    /// error.
+    /// Proposes a command to a shard that this node leads. A refusal of the state machine becomes
+    /// an error.
     pub(in crate::service) async fn propose(
         self,
         request: RequestId,
@@ -45,12 +45,12 @@ impl ShardLeader<'_> {
         self.wait_for_reply(proposed.reply, &command).await
     }
 
-    /// Proposes the commands of a batch of calls for one queue. Often there is only one. Calls with a
-    /// `request` id are never batched with others. `on_enqueued` runs as soon as the position of the batch
-    /// among the proposals is fixed.
+    /// Proposes the commands of a batch of calls for one queue. Often there is only one. Calls with
+    /// a `request` id are never batched with others. `on_enqueued` runs as soon as the position of
+    /// the batch among the proposals is fixed.
     ///
-    /// Returns the reply to each command, and their log entry. The last commands may have no reply; see
-    /// [`Command::Merged`].
+    /// Returns the reply to each command, and their log entry. The last commands may have no reply;
+    /// see [`Command::Merged`].
     pub(in crate::service) async fn propose_batch(
         self,
         request: RequestId,

@@ -28,8 +28,8 @@ use crate::service::state::QueueService;
 
 /// How long the leader works on a call.
 pub(in crate::service) const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
-/// How often a message is looked up. It can move at most twice between a lookup and the command: when it
-/// is committed or becomes due, and with a migration.
+/// How often a message is looked up. It can move at most twice between a lookup and the command:
+/// when it is committed or becomes due, and with a migration.
 const MAX_LOOKUPS: usize = 3;
 
 /// What a call does with each of its messages.
@@ -38,8 +38,8 @@ enum Change {
     Decide { is_commit: bool },
 }
 
-/// Checks a call and runs it at the leader. Unless `allow_all_refused` is set, it fails if no message was
-/// changed.
+/// Checks a call and runs it at the leader. Unless `allow_all_refused` is set, it fails if no
+/// message was changed.
 pub(in crate::service) async fn change_messages(
     service: &QueueService,
     mut call: ChangeMessagesRequest,

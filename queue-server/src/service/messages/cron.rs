@@ -122,8 +122,8 @@ impl CronDateTime for CountedTime<'_> {
     }
 }
 
-/// The first due time after `time`, if the search finds one. An interval counts from `start`, which is
-/// not after `time`. Refuses: `ScheduleInvalid`.
+/// The first due time after `time`, if the search finds one. An interval counts from `start`, which
+/// is not after `time`. Refuses: `ScheduleInvalid`.
 pub(super) fn due_after(
     cron: &str,
     time_zone: &str,
@@ -191,8 +191,8 @@ fn parse_cron(cron: &str) -> Result<Cron, ExpressionError> {
         has_starred_day |= field.is_day && text.starts_with(['*', '?']);
     }
 
-    // "30 2,14 * * *" names fixed times, which a change of the clock does not skip. Either field for
-    // the day makes a day due, unless one begins with a star, as "*/2" does.
+    // "30 2,14 * * *" names fixed times, which a change of the clock does not skip. Either field
+    // for the day makes a day due, unless one begins with a star, as "*/2" does.
     let parser = CronParser::builder()
         .year(Year::Disallowed)
         .fixed_time_rule(FixedTimeRule::NoWildcard)

@@ -1,4 +1,5 @@
-//! Reads leased messages for a reply. Messages that do not reach a consumer are returned to their queue.
+//! Reads leased messages for a reply. Messages that do not reach a consumer are returned to their
+//! queue.
 
 use tercet_machine::{RequestId, StoreFailure};
 use tercet_proto::limits::MAX_REPLY_BYTES;
@@ -39,7 +40,8 @@ impl ReplyBudget {
     /// Reserves space for a message and returns whether it fits. After the first failure, nothing
     /// fits.
     pub(crate) fn try_reserve(&mut self, message: &impl tercet_proto::Message) -> bool {
-        // The protobuf tag and length prefix, and the receipt and the two UUIDs that are added later.
+        // The protobuf tag and length prefix, and the receipt and the two UUIDs that are added
+        // later.
         const ADDED_BYTES: usize = 160;
 
         let left = self.0.checked_sub(message.encoded_len() + ADDED_BYTES);
@@ -54,8 +56,8 @@ pub(in crate::service) fn messages_per_reply(body_bytes: u64) -> u32 {
     u32::try_from(count.max(1)).unwrap_or(u32::MAX)
 }
 
-/// Reads the leased messages of a receive. Those that do not fit into a reply, or whose data key this node
-/// lacks, are returned to the queue.
+/// Reads the leased messages of a receive. Those that do not fit into a reply, or whose data key
+/// this node lacks, are returned to the queue.
 ///
 /// Errors: always `Unknown`, because the messages are already leased. With a request id they then
 /// stay leased, because the retry delivers them.
@@ -101,7 +103,8 @@ fn read_fitting(
     read_after_change(shard.read_stale(|view| read_rows(view, keys, queue, deliveries)))
 }
 
-/// One message always fits into a reply. So if none was read and some are `unread`, a key is missing.
+/// One message always fits into a reply. So if none was read and some are `unread`, a key is
+/// missing.
 fn check_data_key(messages: Vec<Message>, unread: usize) -> ServiceResult<Vec<Message>> {
     if messages.is_empty() && unread > 0 {
         return Err(ServiceError::unknown(NO_DATA_KEY));
@@ -109,8 +112,9 @@ fn check_data_key(messages: Vec<Message>, unread: usize) -> ServiceResult<Vec<Me
     Ok(messages)
 }
 
-/// Drops the messages whose bodies a recovery has lost, and counts them as lost. Otherwise they would
-/// be leased again and again, and hold up their groups. After a failure, the next receive tries again.
+/// Drops the messages whose bodies a recovery has lost, and counts them as lost. Otherwise they
+/// would be leased again and again, and hold up their groups. After a failure, the next receive
+/// tries again.
 pub(crate) async fn drop_lost_messages(
     shard: &RaftGroup<QueueMachine>,
     queue: QueueId,
@@ -260,7 +264,8 @@ pub(in crate::service) struct ReturnMessagesRequest {
     delivery_numbers: Vec<u64>,
 }
 
-/// Returns leased messages to their queue as if they had not been received. It checks no permission.
+/// Returns leased messages to their queue as if they had not been received. It checks no
+/// permission.
 pub(crate) async fn undo_receives(
     service: &QueueService,
     queue: String,

@@ -39,8 +39,8 @@ pub(in crate::service) async fn confirm_half_in(
         other => return Err(other.into()),
     };
 
-    // A conflict means that the producer's database and the queue disagree. It is logged, because CMQ's
-    // Java SDK never reads this reply.
+    // A conflict means that the producer's database and the queue disagree. It is logged, because
+    // CMQ's Java SDK never reads this reply.
     for (id, result) in call.ids.iter().zip(&results) {
         if let Some(refusal @ (Refusal::AlreadyRolledBack | Refusal::AlreadyCommitted)) = result {
             tracing::warn!(queue = call.queue, id, %refusal, "conflicting decisions");

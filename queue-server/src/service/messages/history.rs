@@ -371,7 +371,8 @@ pub(in crate::service) async fn start_redrive(
     }
     check_kind_of_target(&call.queue, &call.target)?;
 
-    // Without a target, each message returns to its source. The caller must operate that, or send to it.
+    // Without a target, each message returns to its source. The caller must operate that, or send
+    // to it.
     caller.set_scope(&mut call.scope, &[Permission::Send, Permission::Operate])?;
     if call.target.is_empty() && !call.delete && call.scope.is_some() {
         let origin = call.filter.as_ref().map_or("", |filter| &filter.origin_queue);

@@ -1,12 +1,13 @@
 //! Gives a received message from a topic the form in which SNS delivers it to a queue.
 //!
-//! A signature costs as much as ten deliveries. So only the leader of the topic signs, right after the
-//! publish, and the nodes that answer receives fetch the result.
+//! A signature costs as much as ten deliveries. So only the leader of the topic signs, right after
+//! the publish, and the nodes that answer receives fetch the result.
 //!
 //! ```text
 //!  publish ─> leader of the topic: signs ahead ─> its cache <─ fetch ─ a node's cache <─ receive
 //! ```
-//! Every node would make the same signature. So a node that does not get it in time signs by itself.
+//! Every node would make the same signature. So a node that does not get it in time signs by
+//! itself.
 
 use std::time::Duration;
 
@@ -135,8 +136,8 @@ async fn wrap(
     Ok(())
 }
 
-/// Fetches a signature from the leader of the topic. It signs at this node instead if the topic is gone, or
-/// if its leader is busy or does not answer.
+/// Fetches a signature from the leader of the topic. It signs at this node instead if the topic is
+/// gone, or if its leader is busy or does not answer.
 async fn fetch_signature(
     service: &QueueService,
     topic: String,

@@ -59,7 +59,8 @@ const MAX_LATE_ATTEMPTS: u32 = 16;
 
 /// How long a receive waits for a tick. A tick is late only if very many leases end at once.
 const MAX_TICK_WAIT: Duration = Duration::from_millis(250);
-/// A dead letter needs two ticks: one ends its last lease, and one moves it after a receive has skipped it.
+/// A dead letter needs two ticks: one ends its last lease, and one moves it after a receive has
+/// skipped it.
 const MAX_AWAITED_TICKS: u32 = 2;
 
 /// Runs a receive at the leader of its queue. This is the entry point on the node that was called.
@@ -145,7 +146,8 @@ pub(in crate::service) async fn receive_in(
     let chaos = service.duplicates().map(|duplicates| (duplicates, call.queue.clone()));
 
     let mut messages = match take_messages(leader, call).await {
-        // A stopping node has transferred its leadership. Its long polls end empty instead of failing.
+        // A stopping node has transferred its leadership. Its long polls end empty instead of
+        // failing.
         Err(ServiceError::NotLeader { .. })
             if is_poll && service.node().shutdown().is_announced() =>
         {
@@ -160,8 +162,8 @@ pub(in crate::service) async fn receive_in(
     Ok(ReceiveReply { messages })
 }
 
-/// As [`receive_in`], for a batch of calls. It never waits. It serves as many calls as there are ready
-/// messages for, and the others are retried unbatched.
+/// As [`receive_in`], for a batch of calls. It never waits. It serves as many calls as there are
+/// ready messages for, and the others are retried unbatched.
 pub(in crate::service) async fn receive_batch_in(
     leader: ShardLeader<'_>,
     queue: QueueId,
@@ -226,8 +228,9 @@ async fn take_messages(
 ) -> ServiceResult<Vec<Message>> {
     let mut receive = Receive::new(leader, call).await?;
 
-    // Fast path: the usual receive of an AWS SDK has an idempotency key, and finds messages at once. It
-    // can run in the caller's task, because if that is cancelled, the messages stay leased for the retry.
+    // Fast path: the usual receive of an AWS SDK has an idempotency key, and finds messages at
+    // once. It can run in the caller's task, because if that is cancelled, the messages stay leased
+    // for the retry.
     if receive.request == RequestId::NONE && receive.key.is_some() {
         let without_waiting = poll_fn(|_| Poll::Ready(()));
         let messages = receive.take(leader, without_waiting).await?;
@@ -239,8 +242,9 @@ async fn take_messages(
     take_in_task(leader, receive).await
 }
 
-/// Runs a receive in a task of its own, for two reasons. A waiter must be polled promptly, and the caller's
-/// task may be busy with other calls. And if the caller is cancelled, its messages must return to the queue.
+/// Runs a receive in a task of its own, for two reasons. A waiter must be polled promptly, and the
+/// caller's task may be busy with other calls. And if the caller is cancelled, its messages must
+/// return to the queue.
 async fn take_in_task(
     leader: ShardLeader<'_>,
     mut receive: Receive,
@@ -261,8 +265,8 @@ async fn take_in_task(
         let received = receive.take(leader, cancelled).await;
         let received = received.map(|messages| receive.finish(leader, messages));
 
-        // If the caller is gone, the messages are dropped here. They then return to the queue, unless a
-        // retry can get them.
+        // If the caller is gone, the messages are dropped here. They then return to the queue,
+        // unless a retry can get them.
         let queue = if receive.is_repeatable() { None } else { Some(receive.call.queue) };
         let received = received.map(|messages| Undelivered::returning_to(service, queue, messages));
         let _ = reply.send(received);
@@ -287,7 +291,8 @@ struct Receive {
     lease_ms: u64,
     wait: Duration,
     until: Instant,
-    /// Whether this is a retry that gets the messages of its first attempt again, and so need not wait.
+    /// Whether this is a retry that gets the messages of its first attempt again, and so need not
+    /// wait.
     is_repeat: bool,
 }
 
@@ -396,8 +401,8 @@ impl Receive {
                         return Err(error);
                     }
 
-                    // A long poll waits for the number in flight to fall, unless a reply has used up its
-                    // request id.
+                    // A long poll waits for the number in flight to fall, unless a reply has used
+                    // up its request id.
                     if !shard.is_new(request) || !pause(until, &mut cancelled).await {
                         return Ok(Vec::new());
                     }
@@ -407,8 +412,8 @@ impl Receive {
         }
     }
 
-    /// Leases the messages that a wait has found. Until the leases are granted, the reservation of the
-    /// wait keeps other waiters from proposing for the same messages.
+    /// Leases the messages that a wait has found. Until the leases are granted, the reservation of
+    /// the wait keeps other waiters from proposing for the same messages.
     ///
     /// Refuses: as `Command::Receive`. `TooManyLeased` also if the wait has ended at that limit.
     async fn try_lease(
@@ -602,8 +607,8 @@ async fn lease(
     GrantedLeases::new(replies, commit, began)
 }
 
-/// As [`lease`], for the receives that sends have piggybacked for one call. If any of them has leased
-/// messages, the errors of the others are ignored.
+/// As [`lease`], for the receives that sends have piggybacked for one call. If any of them has
+/// leased messages, the errors of the others are ignored.
 async fn piggybacked_leases(
     shard: &RaftGroup<QueueMachine>,
     receives: Vec<ProposedReceive>,
@@ -675,8 +680,8 @@ async fn deliver(
     Ok(replies)
 }
 
-/// How many of the first `messages` belong to `deliveries`. It may be fewer than there are deliveries,
-/// because a message can be deleted or expire between its lease and the read.
+/// How many of the first `messages` belong to `deliveries`. It may be fewer than there are
+/// deliveries, because a message can be deleted or expire between its lease and the read.
 fn count_of_deliveries(messages: &[Message], deliveries: &[LeasedMessage]) -> usize {
     let mut rest = messages.iter().peekable();
     deliveries
@@ -713,8 +718,8 @@ async fn is_repeated_receive(
     queue: QueueId,
     key: IdempotencyKey,
 ) -> ServiceResult<bool> {
-    // An active leader has applied every acknowledged receive, so it reads locally. A round trip to the
-    // followers before each receive would let the consumers fall behind the senders.
+    // An active leader has applied every acknowledged receive, so it reads locally. A round trip to
+    // the followers before each receive would let the consumers fall behind the senders.
     let read = if shard.is_active_leader() {
         shard.read_stale(|view| view.machine.is_repeated_receive(view.rows, queue, key))
     } else {

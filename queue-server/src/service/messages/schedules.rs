@@ -1,7 +1,7 @@
 //! Schedules: the calls that manage them, and the tasks that send their messages.
 //!
-//! Each queue with a due schedule has a task of its own. So one that is refused or throttled delays no
-//! other, and they take turns as the calls of clients do.
+//! Each queue with a due schedule has a task of its own. So one that is refused or throttled delays
+//! no other, and they take turns as the calls of clients do.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -132,7 +132,8 @@ pub(in crate::service) async fn put_schedule_in(
     };
     let command = Command::PutSchedule { queue, schedule };
 
-    // The placeholders are shorter than what replaces them, so the size of a real message is checked too.
+    // The placeholders are shorter than what replaces them, so the size of a real message is
+    // checked too.
     command.check_sizes()?;
     let message = message_for(&call.queue, given, next)?;
     shard.with_machine(|machine| machine.check_scheduled_size(queue, &message))??;
@@ -278,7 +279,8 @@ fn due_queues(shard: &RaftGroup<QueueMachine>) -> Option<DueQueues> {
     let is_restored = shard.is_restored();
     let read = shard.read_stale(|view| {
         let now = view.now;
-        // Schedules are suspended after a restore. The state machine learns that only with the first command.
+        // Schedules are suspended after a restore. The state machine learns that only with the
+        // first command.
         if is_restored {
             return DueQueues { now, queues: Vec::new() };
         }
@@ -318,8 +320,8 @@ pub(crate) async fn run_schedules(service: QueueService) {
     }
 }
 
-/// The first due time of a schedule of `queue` after `time`; see [`due_after`]. Its team pays for the
-/// search.
+/// The first due time of a schedule of `queue` after `time`; see [`due_after`]. Its team pays for
+/// the search.
 async fn find_due_time(
     service: &QueueService,
     queue: &str,
@@ -382,7 +384,8 @@ impl ScheduleRunner {
         }
     }
 
-    /// The shard's time, and up to `count` schedules that are due and not paused, the earliest first.
+    /// The shard's time, and up to `count` schedules that are due and not paused, the earliest
+    /// first.
     fn due_schedules(
         &self,
         paused: &BTreeMap<String, Instant>,

@@ -67,8 +67,8 @@ impl SendBatch {
         }
     }
 
-    /// Adds the command for `call`. Its `messages` are passed separately, so that a single call can move
-    /// them instead of cloning them.
+    /// Adds the command for `call`. Its `messages` are passed separately, so that a single call can
+    /// move them instead of cloning them.
     fn push(
         &mut self,
         call: &SendRequest,

@@ -1,8 +1,8 @@
-//! The calls that *settle* received messages: they ack (delete) them, nack them, or change their leases.
-//! The public name of a nack is `Release`.
+//! The calls that *settle* received messages: they ack (delete) them, nack them, or change their
+//! leases. The public name of a nack is `Release`.
 //!
-//! gRPC repeats a call whose answer was lost. So `Ack` and `Release` succeed if what they ask for is
-//! already the case.
+//! gRPC repeats a call whose answer was lost. So `Ack` and `Release` succeed if what they ask for
+//! is already the case.
 
 use tercet_machine::RequestId;
 use tercet_proto::limits::MAX_MESSAGES_PER_CALL;

@@ -19,7 +19,8 @@ const PRESENT_FOR: Duration = Duration::from_secs(60);
 const KEPT_FOR: Duration = Duration::from_secs(15 * 60);
 /// A further consumer of a queue replaces the one that has been silent longest.
 const MAX_CONSUMERS_PER_QUEUE: usize = 100;
-/// A consumer's receipts are compared with the leases when their number has doubled, plus this many.
+/// A consumer's receipts are compared with the leases when their number has doubled, plus this
+/// many.
 const UNCHECKED_RECEIPTS: usize = 128;
 
 type QueueKey = (ShardId, QueueId);
@@ -104,8 +105,8 @@ impl Consumers {
         self.0.lock().get_mut(&queue)?.get_mut(name).map(change)
     }
 
-    /// The number of consumers that have tried to receive in the last minute. It is at least 1 while a message
-    /// is leased, even if an earlier leader has granted that lease.
+    /// The number of consumers that have tried to receive in the last minute. It is at least 1
+    /// while a message is leased, even if an earlier leader has granted that lease.
     pub(crate) fn count(&self, machine: &QueueMachine, shard: ShardId, queue: QueueId) -> u32 {
         let all = self.0.lock();
         let consumers = all.get(&(shard, queue)).into_iter().flat_map(BTreeMap::values);

@@ -1,8 +1,9 @@
-//! The last 24 hours of each queue, for graphs that need no Prometheus, and for the list of problems.
+//! The last 24 hours of each queue, for graphs that need no Prometheus, and for the list of
+//! problems.
 //!
 //! Every replica samples its own queues, so a new leader has them too. A point is stored only if
-//! something has changed, and older points are thinned out: a busy queue takes about 25 KiB. They are
-//! saved to a file in the data directory, which can be deleted at any time.
+//! something has changed, and older points are thinned out: a busy queue takes about 25 KiB. They
+//! are saved to a file in the data directory, which can be deleted at any time.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,13 +23,14 @@ use crate::node::Node;
 
 /// The file's name in the data directory.
 const FILE: &str = "queue-samples";
-/// In seconds: the points are `FINE_STEP` apart in the last `FINE_SPAN`, and `COARSE_STEP` in the rest of `SPAN`.
+/// In seconds: the points are `FINE_STEP` apart in the last `FINE_SPAN`, and `COARSE_STEP` in the
+/// rest of `SPAN`.
 const FINE_STEP: u64 = 10;
 const FINE_SPAN: u64 = 15 * 60;
 const COARSE_STEP: u64 = 5 * 60;
 const SPAN: u64 = 24 * 3_600;
-/// In seconds. A backlog counts as growing once it has risen in two such steps, and its oldest message is at
-/// least one step old.
+/// In seconds. A backlog counts as growing once it has risen in two such steps, and its oldest
+/// message is at least one step old.
 const GROWTH_STEP: u64 = 30;
 
 /// The state of a queue from the time `at_s` on. The last three counts are totals.
@@ -62,14 +64,16 @@ struct Series {
     points: Vec<Point>,
     #[prost(uint64, tag = "3")]
     sampled_s: u64,
-    /// Since when this process has watched the queue in a working shard. Earlier points may have gaps.
+    /// Since when this process has watched the queue in a working shard. Earlier points may have
+    /// gaps.
     #[prost(uint64, optional, tag = "4")]
     watched_from_s: Option<u64>,
     /// The number of deliveries, if the queue was unserved at the last sample: a receive would have
     /// returned a message, and none was in flight.
     #[prost(uint64, optional, tag = "5")]
     unserved_at: Option<u64>,
-    /// For how long it has been so without a delivery. Only the time in which the shard works counts.
+    /// For how long it has been so without a delivery. Only the time in which the shard works
+    /// counts.
     #[prost(uint64, tag = "6")]
     unserved_s: u64,
 }
@@ -140,7 +144,8 @@ impl Series {
             self.points.push(point);
         }
 
-        // Of the old points in one coarse step, and of all those before the span, only the last one stays.
+        // Of the old points in one coarse step, and of all those before the span, only the last one
+        // stays.
         let span_start_s = now_s.saturating_sub(SPAN);
         self.points.dedup_by(|later, earlier| {
             let later_step = later.at_s.max(span_start_s).div_ceil(COARSE_STEP);
@@ -153,8 +158,9 @@ impl Series {
         });
     }
 
-    /// Updates for how long the queue has been unserved. Call it before [`Self::add`]. An outage of the shard
-    /// pauses that time and does not reset it, because it says nothing about the consumers.
+    /// Updates for how long the queue has been unserved. Call it before [`Self::add`]. An outage of
+    /// the shard pauses that time and does not reset it, because it says nothing about the
+    /// consumers.
     fn watch(&mut self, at_s: u64, unserved_at: Option<u64>, is_shard_working: bool) {
         if unserved_at.is_none() || unserved_at != self.unserved_at {
             self.unserved_s = 0;
@@ -290,7 +296,8 @@ const fn is_working(replica: &ShardStatus) -> bool {
         && !replica.health.is_stalled
 }
 
-/// Samples all queues of a node at its present time, but not before `earliest_s`. This blocks the thread.
+/// Samples all queues of a node at its present time, but not before `earliest_s`. This blocks the
+/// thread.
 pub(crate) fn sample_now(node: &Node, earliest_s: u64) {
     let at_s = earliest_s.max(node.replica().clock().now_ms() / 1_000);
     node.shards().iter().for_each(|shard| node.samples.sample(shard, at_s));

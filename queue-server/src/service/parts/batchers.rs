@@ -48,7 +48,8 @@ pub(in crate::service) struct Member<C: RequestMessage> {
 /// What has become of a call in its batch.
 pub(in crate::service) enum BatchOutcome<C: RequestMessage> {
     Done(ServiceResult<C::Reply>),
-    /// The retry keeps the deadline of the batch, and whether an earlier attempt may have been applied.
+    /// The retry keeps the deadline of the batch, and whether an earlier attempt may have been
+    /// applied.
     RetryUnbatched(C, Retries),
 }
 
@@ -77,8 +78,8 @@ impl<C: RequestMessage> Batcher<C> {
         RunningCall { batcher: self, queue: Arc::clone(&calls.name), should_batch }
     }
 
-    /// Takes the waiting calls of a queue, in batches that weigh at most [`MAX_BATCH`]. It leaves out those
-    /// whose callers were cancelled.
+    /// Takes the waiting calls of a queue, in batches that weigh at most [`MAX_BATCH`]. It leaves
+    /// out those whose callers were cancelled.
     pub(in crate::service) fn take_batches(&self, queue: &str) -> Vec<Vec<Member<C>>> {
         let members = self.queues.lock().get_mut(queue).map(|it| std::mem::take(&mut it.members));
         let mut members = members.unwrap_or_default();
@@ -109,8 +110,8 @@ impl<C: RequestMessage> RunningCall<'_, C> {
         self.should_batch
     }
 
-    /// Adds the call to the next batches. Only the first call gets the name of the queue back. Its caller must
-    /// start the task that runs [`Batcher::take_batches`].
+    /// Adds the call to the next batches. Only the first call gets the name of the queue back. Its
+    /// caller must start the task that runs [`Batcher::take_batches`].
     pub(in crate::service) fn join(&self, member: Member<C>) -> Option<Arc<str>> {
         let mut queues = self.batcher.queues.lock();
         let calls = queues.get_mut(&self.queue).expect("the queue has a running call");

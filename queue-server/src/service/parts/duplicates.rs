@@ -1,5 +1,6 @@
-//! The duplicates of `tercet dev --chaos`: some deletes only seem to succeed, and their messages are
-//! delivered again. This is done in the service, so that it affects all protocols, and `tercet run` too.
+//! The duplicates of `tercet dev --chaos`: some deletes only seem to succeed, and their messages
+//! are delivered again. This is done in the service, so that it affects all protocols, and
+//! `tercet run` too.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -45,9 +46,11 @@ impl Duplicates {
         *self.state.lock() = State::new(self.seed);
     }
 
-    /// Shuffles the messages of a receive from a standard queue, and notes which of them may be duplicated.
+    /// Shuffles the messages of a receive from a standard queue, and notes which of them may be
+    /// duplicated.
     pub(in crate::service) fn after_receive(&self, queue: &str, messages: &mut [Message]) {
-        // Every queue keeps the order within a message group. Only gRPC can give a standard queue groups.
+        // Every queue keeps the order within a message group. Only gRPC can give a standard queue
+        // groups.
         if is_fifo(queue) || messages.iter().any(|message| !message.group.is_empty()) {
             return;
         }
@@ -57,7 +60,8 @@ impl Duplicates {
         messages.sort_by_key(|message| Reverse(message.priority));
 
         for message in messages.iter() {
-            // A duplicate would take its unique key back, and a later send with that key would be dropped.
+            // A duplicate would take its unique key back, and a later send with that key would be
+            // dropped.
             let has_unique_key = message.attributes.iter().any(|it| it.name == UNIQUE_KEY);
             if !has_unique_key {
                 state.deliveries.insert(message.delivery_number);

@@ -1,5 +1,5 @@
-//! The shards for which calls at this node have found no leader. Calls that only wait for a leader do not
-//! count as load. Otherwise they would cause the calls for healthy shards to be shed.
+//! The shards for which calls at this node have found no leader. Calls that only wait for a leader
+//! do not count as load. Otherwise they would cause the calls for healthy shards to be shed.
 
 use std::collections::BTreeSet;
 
@@ -23,14 +23,15 @@ impl LeaderlessShards {
         self.0.write().insert(shard);
     }
 
-    /// Clears the set, because a shard may get no further call. If it still has no leader, its next call adds
-    /// it again.
+    /// Clears the set, because a shard may get no further call. If it still has no leader, its next
+    /// call adds it again.
     pub(in crate::service) fn prune(&self) {
         self.0.write().clear();
     }
 
     pub(in crate::service) fn remove(&self, shard: ShardId) {
-        // Every call comes here, and usually has nothing to change. So it first takes only the read lock.
+        // Every call comes here, and usually has nothing to change. So it first takes only the read
+        // lock.
         if self.contains(shard) {
             self.0.write().remove(&shard);
         }

@@ -2,8 +2,8 @@
 //!
 //! A call is shed if both of these are true:
 //!
-//! - The earlier calls of its key pair take too long; see [`Admission`]. So a key pair that makes few
-//!   calls is never shed.
+//! - The earlier calls of its key pair take too long; see [`Admission`]. So a key pair that makes
+//!   few calls is never shed.
 //! - Its team has at least the average number of running calls. That number is the time that the
 //!   team's calls take in each second. So a team that only suffers from another one is not shed.
 //!
@@ -134,8 +134,8 @@ impl LoadShedder {
         }
     }
 
-    /// Whether to refuse a call of the caller with this name, which need not be authenticated yet. A refusal
-    /// is counted.
+    /// Whether to refuse a call of the caller with this name, which need not be authenticated yet.
+    /// A refusal is counted.
     pub(crate) fn sheds(&self, caller: &str, class: CallClass) -> bool {
         let is_shed = self.is_overloaded(caller, class);
         if is_shed {
@@ -189,7 +189,8 @@ impl LoadShedder {
         by_caller.entry(caller.to_owned()).or_insert(load).begin()
     }
 
-    /// The team of a key pair's first grant to receive or send. A caller without one is a team of its own.
+    /// The team of a key pair's first grant to receive or send. A caller without one is a team of
+    /// its own.
     fn team_of(&self, caller: &Caller) -> String {
         let teams = self.quotas.teams();
         let team = caller.with_pair(|pair| {
@@ -205,7 +206,8 @@ impl LoadShedder {
         }
     }
 
-    /// Counts a call that waits for its turn, because of an overload or of its key pair's rate limit.
+    /// Counts a call that waits for its turn, because of an overload or of its key pair's rate
+    /// limit.
     pub(crate) fn count_delayed_call(&self) {
         self.delayed_calls.fetch_add(1, Ordering::Relaxed);
     }

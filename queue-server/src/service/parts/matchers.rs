@@ -22,8 +22,8 @@ use crate::service::error::{ServiceError, ServiceResult};
 const MAX_INLINE_STEPS: usize = 4_096;
 /// Larger policies of a topic are compiled on the pool.
 const MAX_INLINE_POLICY_BYTES: usize = 4_096;
-/// How long a call waits for the pool. It is less than the time limit of a forwarded call, so that the
-/// caller learns that nothing was applied.
+/// How long a call waits for the pool. It is less than the time limit of a forwarded call, so that
+/// the caller learns that nothing was applied.
 const MAX_POOL_WAIT: Duration = Duration::from_millis(1_500);
 
 /// The compiled filters of the topics that this node publishes to.
@@ -45,7 +45,8 @@ impl Matchers {
         Self { pool, topics: Mutex::default() }
     }
 
-    /// Finds the subscriptions for each message. `party` pays for the time. Refuses: `TopicMissing`.
+    /// Finds the subscriptions for each message. `party` pays for the time. Refuses:
+    /// `TopicMissing`.
     /// Errors: `RateLimited`.
     pub(in crate::service) async fn find_matches(
         &self,
@@ -70,8 +71,9 @@ impl Matchers {
         .await
     }
 
-    /// Blocks changes of the topic's subscriptions until the guard is dropped. A publish that has lost a race
-    /// with such a change calls this before it matches again, so that a series of changes cannot starve it.
+    /// Blocks changes of the topic's subscriptions until the guard is dropped. A publish that has
+    /// lost a race with such a change calls this before it matches again, so that a series of
+    /// changes cannot starve it.
     pub(in crate::service) async fn pin_subscriptions(
         &self,
         shard: ShardId,

@@ -1,4 +1,5 @@
-//! Locks that serialize the changes of one queue or topic. They are striped: several names share each lock.
+//! Locks that serialize the changes of one queue or topic. They are striped: several names share
+//! each lock.
 
 use tercet_machine::key_hash;
 use tokio::sync::Mutex;

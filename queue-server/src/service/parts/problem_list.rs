@@ -72,8 +72,8 @@ struct Scan {
 pub(in crate::service) struct ShardScans(Mutex<BTreeMap<ShardId, Scan>>);
 
 impl ShardScans {
-    /// Runs `scan`, unless the shard has one already. So slow scans do not pile up, and a result that is
-    /// too late for its caller serves the next one.
+    /// Runs `scan`, unless the shard has one already. So slow scans do not pile up, and a result
+    /// that is too late for its caller serves the next one.
     pub(in crate::service) async fn run(
         &self,
         shard: ShardId,

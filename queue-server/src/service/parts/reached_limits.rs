@@ -119,7 +119,8 @@ pub(in crate::service) struct ReachedLimits {
 }
 
 impl ReachedLimits {
-    /// Records the error of a call, if it means that a limit is reached. `name` returns the queue or topic.
+    /// Records the error of a call, if it means that a limit is reached. `name` returns the queue
+    /// or topic.
     pub(in crate::service) fn record(
         &self,
         shard: ShardId,

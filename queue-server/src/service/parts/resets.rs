@@ -1,4 +1,5 @@
-//! Hides the resets of `tercet dev` from running workers, which must never find their queues missing.
+//! Hides the resets of `tercet dev` from running workers, which must never find their queues
+//! missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -220,7 +220,8 @@ impl Router {
         Ok(if working.is_empty() { all } else { working })
     }
 
-    /// The refusal for a queue `name` that a quota does not allow. It names that quota, if possible.
+    /// The refusal for a queue `name` that a quota does not allow. It names that quota, if
+    /// possible.
     async fn queue_quota_error(&self, name: &str) -> ServiceError {
         let refusal = ServiceRefusal::QueueQuotaExceeded;
         let Some(directory) = self.0.directory() else { return refusal.into() };

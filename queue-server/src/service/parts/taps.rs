@@ -1,8 +1,9 @@
 //! Copies the deliveries of a queue for `tercet queue tail`. A consumer may delete a message a
 //! millisecond after it was sent, so no search would find it.
 //!
-//! A *tap* is a buffer in the memory of a leader. The first read opens it, and it closes when nobody
-//! reads it any more. It never slows a consumer down: when it is full, it drops its oldest copies.
+//! A *tap* is a buffer in the memory of a leader. The first read opens it, and it closes when
+//! nobody reads it any more. It never slows a consumer down: when it is full, it drops its oldest
+//! copies.
 //!
 //! Invariant: a reader learns of every delivery that it has missed.
 
@@ -143,8 +144,8 @@ impl Taps {
         self.prune();
     }
 
-    /// The deliveries after the cursor `after`. `term` is that of this leader, and `party` the team of
-    /// the queue. Refuses: `BadPage`. Errors: `NotApplied` if there are too many taps.
+    /// The deliveries after the cursor `after`. `term` is that of this leader, and `party` the team
+    /// of the queue. Refuses: `BadPage`. Errors: `NotApplied` if there are too many taps.
     pub(in crate::service) fn read(
         &self,
         shard: ShardId,

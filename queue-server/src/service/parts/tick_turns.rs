@@ -1,5 +1,5 @@
-//! The leader's policy for the ticks of a shard: teams take turns, and flows must stay within their quotas.
-//! It is here because the state machine knows no teams, no quotas and no keys.
+//! The leader's policy for the ticks of a shard: teams take turns, and flows must stay within their
+//! quotas. It is here because the state machine knows no teams, no quotas and no keys.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ struct TickTurns {
     quotas: Arc<Quotas>,
     data_keys: Arc<DataKeys>,
     turns: Mutex<TeamTurns>,
-    /// The turns after the tick that was found last. They replace `turns` when that tick is confirmed.
+    /// The turns after the tick that was found last. They replace `turns` when that tick is
+    /// confirmed.
     next_turns: Mutex<TeamTurns>,
 }
 

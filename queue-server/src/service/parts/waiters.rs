@@ -330,7 +330,8 @@ impl Waiter<'_> {
         Ok(None)
     }
 
-    /// Reserves up to `count` of the `ready` messages, if any is left that no other receive has reserved.
+    /// Reserves up to `count` of the `ready` messages, if any is left that no other receive has
+    /// reserved.
     pub(in crate::service) fn reserve_spare(
         &self,
         ready: u64,

@@ -110,8 +110,8 @@ pub(in crate::service) async fn create_queue_in(
     let ShardLeader { service, shard } = leader;
     let request = request_id(call.request, shard.id())?;
 
-    // If the queue has migrated, the token is not valid in its new shard. The directory will soon name
-    // that shard, so the caller retries.
+    // If the queue has migrated, the token is not valid in its new shard. The directory will soon
+    // name that shard, so the caller retries.
     let has_migrated = shard.with_machine(|machine| machine.migrated_to(&call.queue).is_some())?;
     if has_migrated && shard.is_new(request) {
         return Err(ServiceError::Migrated { shard: None });
@@ -227,8 +227,8 @@ pub(in crate::service) async fn check_takes_dead_letters(
     Ok(())
 }
 
-/// Returns `false` only if `target` exists, and its `RedriveAllowPolicy` does not allow `source`. See
-/// [`allows_dead_letters`].
+/// Returns `false` only if `target` exists, and its `RedriveAllowPolicy` does not allow `source`.
+/// See [`allows_dead_letters`].
 fn takes_dead_letters(target: Option<&GetQueueReply>, source: Option<&str>) -> bool {
     if let Some(target) = target
         && let Some(attributes) = &target.attributes
@@ -324,8 +324,8 @@ pub(crate) async fn queue_attributes(
     at_leader(service, GetAttributesRequest { queue: queue.to_owned() }).await
 }
 
-/// The wait in seconds of a receive that names none. It is read from this node's replica of the queue, if
-/// there is one.
+/// The wait in seconds of a receive that names none. It is read from this node's replica of the
+/// queue, if there is one.
 pub(crate) fn local_default_wait_s(service: &QueueService, queue: &str) -> Option<u32> {
     let route = service.router().resolve_locally(NameKind::Queue, queue).ok()??;
     route.shard.with_machine(|machine| {
@@ -334,8 +334,8 @@ pub(crate) fn local_default_wait_s(service: &QueueService, queue: &str) -> Optio
     })?
 }
 
-/// The attributes in effect, with overrides. They are read from this node's replica of the queue, if there
-/// is one.
+/// The attributes in effect, with overrides. They are read from this node's replica of the queue,
+/// if there is one.
 pub(crate) fn local_attributes(service: &QueueService, queue: &str) -> Option<Attributes> {
     let route = service.router().resolve_locally(NameKind::Queue, queue).ok()??;
     route.shard.with_machine(|it| it.attributes(it.queue_id(queue)?).map(Attributes::in_effect))?
@@ -435,7 +435,8 @@ async fn preview_change(
     Ok(SetQueueAttributesReply { attributes: Some(wire_attributes(&new)), would_delete })
 }
 
-/// What a queue would lose with `new` attributes, as a text for the user. It is empty if nothing is lost.
+/// What a queue would lose with `new` attributes, as a text for the user. It is empty if nothing is
+/// lost.
 fn describe_losses(
     leader: ShardLeader<'_>,
     status: &QueueStatus,

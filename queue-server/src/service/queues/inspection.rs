@@ -22,8 +22,8 @@ pub(in crate::service) struct QueueSize {
     pub(in crate::service) is_sampled: bool,
 }
 
-/// Finds the size of a queue by reading its rows. No counter has it, because an ack reads no row, and so
-/// does not know the size of its message.
+/// Finds the size of a queue by reading its rows. No counter has it, because an ack reads no row,
+/// and so does not know the size of its message.
 pub(in crate::service) async fn measure(
     leader: ShardLeader<'_>,
     queue: QueueId,

@@ -221,8 +221,8 @@ fn is_listed_topic(call: &ListTopicsRequest, name: &str) -> bool {
     matches_search(name, &call.search) && is_in_scope(call.scope.as_ref(), name)
 }
 
-/// One page of each shard. If a shard has no leader, `from_names` makes its page from the names in the
-/// directory. These may include a name for a minute after its deletion.
+/// One page of each shard. If a shard has no leader, `from_names` makes its page from the names in
+/// the directory. These may include a name for a minute after its deletion.
 async fn from_all_shards<C: LeaderCall>(
     service: &QueueService,
     call: &C,

@@ -1,8 +1,8 @@
-//! The policy of a queue or topic can deny calls without TLS. That part is copied into the directory, so that
-//! the node that gets a call can check it locally.
+//! The policy of a queue or topic can deny calls without TLS. That part is copied into the
+//! directory, so that the node that gets a call can check it locally.
 //!
-//! Invariant: the directory is never less strict than the stored policy. So a new denial is written to the
-//! directory before the change, and a denial that ends is removed from it afterwards.
+//! Invariant: the directory is never less strict than the stored policy. So a new denial is written
+//! to the directory before the change, and a denial that ends is removed from it afterwards.
 //!
 //! A recovery or a restore can break the invariant, because the directory and a shard then continue
 //! from different moments. So the leader of each shard also looks for missing denials periodically.
@@ -56,7 +56,8 @@ pub(in crate::service) async fn keeping_tls_policy<T>(
 
     let result = change.await;
 
-    // After any other error the change may still be applied, so the directory stays as strict as it is.
+    // After any other error the change may still be applied, so the directory stays as strict as it
+    // is.
     if matches!(result, Ok(_) | Err(ServiceError::Refused { .. })) {
         let stored = shard.with_machine(|machine| denied_in(machine, kind, name));
         let stored = stored.map_err(|error| ServiceError::from(error).after_change())?;

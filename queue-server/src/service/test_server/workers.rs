@@ -1,5 +1,5 @@
-//! Lets an advance of the clock wait for running workers. Otherwise its next step would end the leases
-//! that they have just got, and their messages would expire unhandled.
+//! Lets an advance of the clock wait for running workers. Otherwise its next step would end the
+//! leases that they have just got, and their messages would expire unhandled.
 //!
 //! A queue has a worker if a poll waits for it, or if it has had a receive since the advance began.
 

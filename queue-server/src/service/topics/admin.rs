@@ -102,8 +102,8 @@ pub(in crate::service) async fn delete_topic_in(
     Ok(DeleteTopicReply {})
 }
 
-/// The largest message of a topic, in bytes. It is read from this node's replica if there is one, and
-/// otherwise from the leader. It checks no permission.
+/// The largest message of a topic, in bytes. It is read from this node's replica if there is one,
+/// and otherwise from the leader. It checks no permission.
 pub(crate) async fn topic_size_limit(service: &QueueService, topic: &str) -> ServiceResult<u32> {
     let route = service.router().resolve(NameKind::Topic, topic).await?;
     let local = route.shard.with_machine(|machine| {
@@ -146,8 +146,8 @@ pub(super) fn invalid_delivery_policy(reason: impl Display) -> ServiceError {
     ServiceRefusal::FieldUnusable.because(format!("the delivery policy is invalid: {reason}"))
 }
 
-/// Checks and converts the attributes of a new topic. The leader does this again, because the node that has
-/// forwarded the call may run a newer release.
+/// Checks and converts the attributes of a new topic. The leader does this again, because the node
+/// that has forwarded the call may run a newer release.
 fn requested_attributes(call: &CreateTopicRequest) -> ServiceResult<Attributes> {
     if i32::from(call.filter()) != call.filter {
         return Err(unknown_value("filter"));

@@ -81,7 +81,8 @@ fn count_publish(leader: ShardLeader<'_>, topic: TopicId, call: &PublishRequest)
     counters.add(shard, topic.0, CountedRequest::PublishBytes, bytes);
 }
 
-/// Refuses a message that a queue would get as an SNS notification, if that is too large for a reply.
+/// Refuses a message that a queue would get as an SNS notification, if that is too large for a
+/// reply.
 fn check_notification_sizes(
     leader: ShardLeader<'_>,
     topic: TopicId,

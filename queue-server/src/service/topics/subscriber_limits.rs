@@ -1,5 +1,5 @@
-//! Refuses a subscription that is too costly when it is made or changed, so that no publish fails because of
-//! it later.
+//! Refuses a subscription that is too costly when it is made or changed, so that no publish fails
+//! because of it later.
 //!
 //! A *guest* is a subscriber that does not manage the topic.
 
@@ -14,8 +14,8 @@ use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::parts::matchers::run_on;
 use crate::service::state::QueueService;
 
-/// Checks a filter policy, and returns the number of its comparisons. The leader does this, because the state
-/// machine stores a policy without reading it. Refuses: `FilterPolicyInvalid`.
+/// Checks a filter policy, and returns the number of its comparisons. The leader does this, because
+/// the state machine stores a policy without reading it. Refuses: `FilterPolicyInvalid`.
 pub(super) async fn check_policy(
     service: &QueueService,
     topic: &str,
@@ -33,8 +33,8 @@ pub(super) async fn check_policy(
     checked.map_err(invalid_policy)
 }
 
-/// Checks that a guest, and all guests together, stay within their limits if the subscription `name` has
-/// this many `comparisons`.
+/// Checks that a guest, and all guests together, stay within their limits if the subscription
+/// `name` has this many `comparisons`.
 ///
 /// Refuses: `TooManySubscriptions`, `FilterPolicyInvalid`.
 pub(super) async fn check_guest_share(

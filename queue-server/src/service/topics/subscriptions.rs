@@ -105,8 +105,8 @@ pub(in crate::service) async fn subscribe_in(
     }
 }
 
-/// Looks up the queues that a subscription sends to. Refuses: `PermissionDenied` if its dead-letter queue does
-/// not allow that.
+/// Looks up the queues that a subscription sends to. Refuses: `PermissionDenied` if its dead-letter
+/// queue does not allow that.
 async fn find_target_queues(
     service: &QueueService,
     subscription: &Subscription,
@@ -162,7 +162,8 @@ pub(in crate::service) async fn set_subscription_in(
         if changes.filter_policy.is_some() || changes.filter_scope.is_some() {
             let comparisons = check_policy(service, &call.topic, &changed).await?;
             check_guest_share(leader, &author, &call.topic, &call.name, comparisons).await?;
-            // The command sets both, so that the stored pair of policy and scope is always one that was checked.
+            // The command sets both, so that the stored pair of policy and scope is always one that
+            // was checked.
             changes.filter_scope = Some(changed.filter_scope);
             changes.filter_policy = Some(changed.filter_policy);
         }
@@ -182,8 +183,8 @@ pub(in crate::service) async fn set_subscription_in(
     Ok(SetSubscriptionReply { secret })
 }
 
-/// The secret to store for a change of a subscription, or `None` if its secret stays. If `renews`, one is
-/// generated.
+/// The secret to store for a change of a subscription, or `None` if its secret stays. If `renews`,
+/// one is generated.
 async fn new_secret(
     ShardLeader { service, shard }: ShardLeader<'_>,
     topic: &str,
@@ -225,8 +226,8 @@ pub(in crate::service) async fn unsubscribe_in(
     Ok(UnsubscribeReply {})
 }
 
-/// Returns the subscription, if it exists. It may be changed by whoever manages its topic, by the team of its
-/// creator, and by the consumers of its queue.
+/// Returns the subscription, if it exists. It may be changed by whoever manages its topic, by the
+/// team of its creator, and by the consumers of its queue.
 ///
 /// Refuses: `PermissionDenied`.
 async fn check_owner(
@@ -347,8 +348,9 @@ pub(in crate::service) async fn answer_subscriber_in(
     Ok(arn)
 }
 
-/// Returns the sealed URL of a subscription, if it has one. It replaces the URL in `subscription` by what may
-/// be stored unencrypted: the host, and a hash by which the state machine tells two URLs apart.
+/// Returns the sealed URL of a subscription, if it has one. It replaces the URL in `subscription`
+/// by what may be stored unencrypted: the host, and a hash by which the state machine tells two
+/// URLs apart.
 ///
 /// Refuses: `EndpointInvalid`, `PermissionDenied`.
 async fn seal_url(
@@ -506,8 +508,9 @@ pub(in crate::service) async fn get_subscription_in(
 
 /// The secret that signs the pushes of a subscription. Each attempt of a call generates a new
 /// secret, but only the secret of the first applied attempt is stored. The reply therefore takes it
-/// from the state machine. It is empty if the subscription was removed meanwhile, or has a publisher
-/// key: the repeat of an old call must not show a secret that the publisher has stored since.
+/// from the state machine. It is empty if the subscription was removed meanwhile, or has a
+/// publisher key: the repeat of an old call must not show a secret that the publisher has stored
+/// since.
 fn stored_secret(
     leader: ShardLeader<'_>,
     find: impl FnOnce(&QueueMachine) -> Option<SubscriptionStatus>,
@@ -540,7 +543,8 @@ pub(in crate::service) async fn begin_change(
 fn checked_subscription(subscription: Option<Subscription>) -> ServiceResult<Subscription> {
     let wire = subscription.unwrap_or_default();
 
-    // The getters of protobuf turn an unknown value into the default, so that differs from the raw field.
+    // The getters of protobuf turn an unknown value into the default, so that differs from the raw
+    // field.
     if i32::from(wire.strategy()) != wire.strategy {
         return Err(unknown_value("strategy"));
     }

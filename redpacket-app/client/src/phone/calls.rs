@@ -1,5 +1,5 @@
-//! The calls of the API, one method each. All fail with a [`PhoneError`], which says whether the call may have
-//! been applied.
+//! The calls of the API, one method each. All fail with a [`PhoneError`], which says whether the
+//! call may have been applied.
 
 use bytes::Bytes;
 use http::Method;
@@ -208,8 +208,8 @@ impl PhoneClient {
         self.get(session, "/api/packet", &query).await?.parse()
     }
 
-    /// As [`Self::packet`], for a user who has not just opened it. The reply may be a second old, and
-    /// costs the servers less.
+    /// As [`Self::packet`], for a user who has not just opened it. The reply may be a second old,
+    /// and costs the servers less.
     pub async fn look_at(
         &self,
         session: &Session,
@@ -298,8 +298,8 @@ impl PhoneClient {
         self.get(session, "/api/pay", &format!("&order={}", hex(order))).await?.parse()
     }
 
-    /// Pays a merchant's order, once. Returns whether the money has arrived. If not, it has left the
-    /// wallet, and arrives or comes back by itself.
+    /// Pays a merchant's order, once. Returns whether the money has arrived. If not, it has left
+    /// the wallet, and arrives or comes back by itself.
     pub async fn pay(
         &self,
         session: &Session,

@@ -1,4 +1,5 @@
-//! The event stream of a phone (server-sent events). It has the user's whole state, and then what changes.
+//! The event stream of a phone (server-sent events). It has the user's whole state, and then what
+//! changes.
 
 use bytes::BytesMut;
 use http_body_util::BodyExt as _;
@@ -18,7 +19,8 @@ pub struct EventStream {
 /// An event that the server sends to a phone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The first event of a stream. It comes again if the phone falls behind, or joins or leaves a chat.
+    /// The first event of a stream. It comes again if the phone falls behind, or joins or leaves a
+    /// chat.
     State(UserState),
     /// A packet is new, has ended, or has a new claim.
     Packet(TimelineItem),

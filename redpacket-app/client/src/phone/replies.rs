@@ -152,7 +152,8 @@ pub struct Claim {
     pub claimed_ms: u64,
     /// The state of its credit.
     pub credit: CreditState,
-    /// Why the credit waits, if that is not just a matter of time: `wallet-full` or `needs-operator`.
+    /// Why the credit waits, if that is not just a matter of time: `wallet-full` or
+    /// `needs-operator`.
     pub reason: String,
     /// The id of the credit in the ledger.
     #[serde(deserialize_with = "id")]

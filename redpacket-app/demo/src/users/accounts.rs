@@ -25,8 +25,8 @@ const PACKET_UNKNOWN: u16 = 1;
 const STATEMENT_PAGE_LINES: u32 = 100;
 
 impl SimulatedUsers {
-    /// Repeats the opens with an unknown outcome. Those that stay unknown are kept. Returns an error
-    /// text for each that got no reply.
+    /// Repeats the opens with an unknown outcome. Those that stay unknown are kept. Returns an
+    /// error text for each that got no reply.
     pub async fn repeat_unanswered_opens(&self) -> Vec<String> {
         let unanswered = self.unanswered.lock().clone();
         let repeats = stream::iter(unanswered)

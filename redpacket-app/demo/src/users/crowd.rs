@@ -1,4 +1,5 @@
-//! New Year's Eve: people who watch a chat, tap each packet that they see, and now and then send one.
+//! New Year's Eve: people who watch a chat, tap each packet that they see, and now and then send
+//! one.
 //!
 //! A person whose packet waits in the server's line goes on tapping, as the real page allows.
 
@@ -125,7 +126,8 @@ impl Venue {
         self.complete(request).await
     }
 
-    /// Runs a request to its end even if its person leaves, so that the reference model has its outcome.
+    /// Runs a request to its end even if its person leaves, so that the reference model has its
+    /// outcome.
     async fn complete<T: Send + 'static>(
         &self,
         request: impl Future<Output = Result<T, PhoneError>> + Send + 'static,
@@ -151,8 +153,8 @@ pub struct Crowd {
 }
 
 impl Crowd {
-    /// Nobody is present yet. `send_every` is the mean pause between two packets of a person; without it
-    /// people only tap.
+    /// Nobody is present yet. `send_every` is the mean pause between two packets of a person;
+    /// without it people only tap.
     pub fn new(users: &Arc<SimulatedUsers>, send_every: Option<Duration>) -> Self {
         let venue = Arc::new(Venue {
             users: Arc::clone(users),

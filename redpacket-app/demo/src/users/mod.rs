@@ -88,8 +88,8 @@ pub struct UserSettings {
     pub chats: usize,
     /// The members of a chat, with its owner.
     pub users_per_chat: usize,
-    /// Whether the users sign up with a password, as on the page. Otherwise they are registered, which
-    /// saves the servers a hash for each.
+    /// Whether the users sign up with a password, as on the page. Otherwise they are registered,
+    /// which saves the servers a hash for each.
     pub has_account_passwords: bool,
     /// Whether each user sets a payment password, and gives it with each packet.
     pub has_pay_passwords: bool,
@@ -127,7 +127,8 @@ pub struct SimulatedUsers {
 }
 
 impl SimulatedUsers {
-    /// The source of the random choices. Unlock it before an action is chosen, which locks it again.
+    /// The source of the random choices. Unlock it before an action is chosen, which locks it
+    /// again.
     fn rng(&self) -> MutexGuard<'_, StdRng> {
         self.rng.lock()
     }

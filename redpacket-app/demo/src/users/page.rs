@@ -1,5 +1,5 @@
-//! A simulated phone. It makes the requests of the page in `web/js`, with the same timeouts and retries.
-//! `tests/end_to_end/phone.rs` compares the two.
+//! A simulated phone. It makes the requests of the page in `web/js`, with the same timeouts and
+//! retries. `tests/end_to_end/phone.rs` compares the two.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -42,8 +42,8 @@ pub struct SimulatedPage {
     venue: Arc<Venue>,
     user: Id,
     chat: Arc<SimulatedChat>,
-    /// Calls that have failed since the stream was opened. After each, the next node is used, as a load
-    /// balancer would do.
+    /// Calls that have failed since the stream was opened. After each, the next node is used, as a
+    /// load balancer would do.
     failovers: AtomicUsize,
     screen: Mutex<Screen>,
     has_packets: Notify,
@@ -153,7 +153,8 @@ impl SimulatedPage {
         }
     }
 
-    /// Taps the newest such packet, opens it, and loads the result. Returns whether there was a share.
+    /// Taps the newest such packet, opens it, and loads the result. Returns whether there was a
+    /// share.
     pub async fn tap(&self) -> bool {
         let Some(packet) = self.screen.lock().untapped.pop_front() else { return false };
 
@@ -217,7 +218,8 @@ impl SimulatedPage {
         Ok(sent.reply)
     }
 
-    /// Repeats a call until it is answered or refused. The time in line does not count towards `time_limit`.
+    /// Repeats a call until it is answered or refused. The time in line does not count towards
+    /// `time_limit`.
     async fn call<T, F: Future<Output = Result<T, PhoneError>>>(
         &self,
         line: Line,

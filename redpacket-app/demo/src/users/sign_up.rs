@@ -108,8 +108,8 @@ impl SimulatedUsers {
     }
 }
 
-/// Signs up the user with this number. With a `set`, registers the user there without a password instead.
-/// The phone's node is chosen at random.
+/// Signs up the user with this number. With a `set`, registers the user there without a password
+/// instead. The phone's node is chosen at random.
 async fn sign_up(
     client: &PhoneClient,
     number: usize,
@@ -154,8 +154,8 @@ async fn route_by_set(cluster: &ClusterFile, phones: &mut [Phone]) -> Result<(),
     Ok(())
 }
 
-/// Divides users into the members of `chats` chats. The sets provide the owners in turn, so that they
-/// have equally many chats. The other members are chosen at random.
+/// Divides users into the members of `chats` chats. The sets provide the owners in turn, so that
+/// they have equally many chats. The other members are chosen at random.
 fn spread_over_sets(mut users: Vec<Id>, chats: usize, rng: &mut StdRng) -> Vec<Vec<Id>> {
     let mut users_of_set = BTreeMap::<u16, usize>::new();
     users.sort_by_cached_key(|user| {

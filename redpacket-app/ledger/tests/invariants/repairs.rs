@@ -1,4 +1,5 @@
-//! A shard continues from an old copy, and books the payments again that only the other shard knows.
+//! A shard continues from an old copy, and books the payments again that only the other shard
+//! knows.
 
 use proptest::prelude::*;
 use redpacket_ledger::limits::MAX_REPAIRS;

@@ -86,8 +86,8 @@ fn an_additional_row_is_found() {
     for rows in own_and_copied_rows() {
         for (key, value) in &rows {
             let mut extra_key = key.to_vec();
-            // The second byte of a key is the highest byte of an id or a time. It is below 0x40 in all rows
-            // of this test, so changing it gives a key that does not exist yet.
+            // The second byte of a key is the highest byte of an id or a time. It is below 0x40 in
+            // all rows of this test, so changing it gives a key that does not exist yet.
             match extra_key.get_mut(1) {
                 Some(byte) => *byte ^= 0x40,
                 None => continue,

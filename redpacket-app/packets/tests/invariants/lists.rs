@@ -111,7 +111,8 @@ fn members_and_chats_are_listed_by_id() {
     shard.check();
 }
 
-/// Returns what a phone shows of a user's lists as debug text, and a set of ids: the user's own and those in the lists.
+/// Returns what a phone shows of a user's lists as debug text, and a set of ids: the user's own and
+/// those in the lists.
 fn lists_of(store: &MemoryStore, user: UserId) -> (String, BTreeSet<u128>) {
     let sent = lists::sent(store, user, None, 9).expect("rows");
     let direct_packets = lists::direct_to(store, user, None, 9).expect("rows");

@@ -1,5 +1,6 @@
-//! Several sets, connected by their outboxes. Notices are delayed and repeated at random. Each audit
-//! must be clean at every moment, and in the end each home must show what its users have done.
+//! Several sets, connected by their outboxes. Notices are delayed and repeated at random. Each
+//! audit must be clean at every moment, and in the end each home must show what its users have
+//! done.
 
 use std::collections::{BTreeMap, BTreeSet};
 

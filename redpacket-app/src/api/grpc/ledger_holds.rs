@@ -101,8 +101,9 @@ enum FoundHold {
     },
 }
 
-/// Finds a hold on the account `debit`. `id` is the caller's id for posting or voiding it; if the hold
-/// has ended, the result shows whether an earlier call with this id ended it. Refuses: `HoldUnknown`.
+/// Finds a hold on the account `debit`. `id` is the caller's id for posting or voiding it; if the
+/// hold has ended, the result shows whether an earlier call with this id ended it. Refuses:
+/// `HoldUnknown`.
 async fn find_hold(
     set: &Set,
     debit: AccountId,

@@ -160,7 +160,8 @@ pub(super) async fn get_transfer(
     Ok(read.await?.ok_or(Refusal::AccountUnknown)?)
 }
 
-/// Reads what has become of a transfer or a hold. Returns `None` if the account `payer` does not exist.
+/// Reads what has become of a transfer or a hold. Returns `None` if the account `payer` does not
+/// exist.
 fn read_transfer(
     view: &LedgerView<'_>,
     id: TransferId,
@@ -176,7 +177,8 @@ fn read_transfer(
         None => None,
     };
 
-    // A transfer to another shard may have come back. Its reversal has the error number as its code.
+    // A transfer to another shard may have come back. Its reversal has the error number as its
+    // code.
     let mut reversal = None;
     if let Some(AccountKey::Clearing(target, _)) = entry.map(|entry| entry.credit)
         && let Some(stored) = view.transfer(IdempotencyKey::IncomingReversal(target, id))?

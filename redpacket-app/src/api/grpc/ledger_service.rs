@@ -1,5 +1,6 @@
 //! The gRPC service `Ledger`, for *programs*: trusted backend clients with a credential from
-//! `--program-key-file`. Each method checks the caller and delegates to one of the `ledger_*` modules.
+//! `--program-key-file`. Each method checks the caller and delegates to one of the `ledger_*`
+//! modules.
 
 use std::sync::Arc;
 

@@ -38,8 +38,8 @@ impl ApiService {
         started(&self.app_cell).map_err(app_status)
     }
 
-    /// The node's replicas. They are open before its services start, which may need a recovery of the
-    /// directory. Errors: as [`Self::app`].
+    /// The node's replicas. They are open before its services start, which may need a recovery of
+    /// the directory. Errors: as [`Self::app`].
     pub(super) fn replica(&self) -> Result<&Arc<RaftNode>, Status> {
         match self.opened.get() {
             Some(node) => Ok(&node.replica),

@@ -30,8 +30,8 @@ pub(super) struct HttpCall {
 
 /// A phone's request that has passed admission control.
 pub(super) struct Admitted {
-    /// Counts the request as running. The handler must bind it until it ends: `..` in a pattern would
-    /// drop it at once.
+    /// Counts the request as running. The handler must bind it until it ends: `..` in a pattern
+    /// would drop it at once.
     pub(super) _permit: AdmittedRequest,
     pub(super) user: UserId,
     /// The user's home.

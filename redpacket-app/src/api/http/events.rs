@@ -1,5 +1,5 @@
-//! The event stream of a phone (server-sent events). It begins with the user's whole state, and then
-//! has only what changes. `web/js/user-state.js` puts them together.
+//! The event stream of a phone (server-sent events). It begins with the user's whole state, and
+//! then has only what changes. `web/js/user-state.js` puts them together.
 //!
 //! ```text
 //!  event: state      {"balance": …, "received": […], "chats": […], "timeline": …}
@@ -9,7 +9,8 @@
 //!  event: chat
 //! ```
 //!
-//! A phone that reconnects or falls behind gets the whole state again, so no event has to be stored.
+//! A phone that reconnects or falls behind gets the whole state again, so no event has to be
+//! stored.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -94,8 +95,9 @@ pub(super) async fn subscribe(call: HttpCall) -> JsonReply {
 }
 
 impl EventStream {
-    /// Waits for what is sent next. Returns `None` when the stream ends. The phone then opens another
-    /// one, which another node may serve, or which is refused because the session has ended.
+    /// Waits for what is sent next. Returns `None` when the stream ends. The phone then opens
+    /// another one, which another node may serve, or which is refused because the session has
+    /// ended.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             let events = tokio::select! {
@@ -115,8 +117,8 @@ impl EventStream {
         }
     }
 
-    /// False once the stream has reached its lifetime, or this node is cut off from the leaders. Such a
-    /// node would show an old state for as long as the stream lasts.
+    /// False once the stream has reached its lifetime, or this node is cut off from the leaders.
+    /// Such a node would show an old state for as long as the stream lasts.
     fn may_continue(&self) -> bool {
         let shards = &self.set.shards;
         let cut_off_for =

@@ -62,7 +62,8 @@ pub(crate) async fn serve(
     server::serve(endpoint, router).await;
 }
 
-/// The calls of phones and merchants with their middleware. The layer that is added last runs first.
+/// The calls of phones and merchants with their middleware. The layer that is added last runs
+/// first.
 fn api_router(endpoint: &Endpoint, app_cell: &AppCell) -> Router {
     let entry = EntryNode {
         app_cell: app_cell.clone(),
@@ -117,8 +118,8 @@ async fn traced(request: Request, next: Next) -> Response {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ReadinessQuery {
-    /// If set, the node is ready only if it serves this set itself. So a load balancer finds the nodes
-    /// of a set, also after a move.
+    /// If set, the node is ready only if it serves this set itself. So a load balancer finds the
+    /// nodes of a set, also after a move.
     set: Option<u16>,
 }
 

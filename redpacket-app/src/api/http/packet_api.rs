@@ -1,5 +1,5 @@
-//! Packets in the phone API. A *grab* checks whether a packet has a share left, and an *open* claims
-//! it.
+//! Packets in the phone API. A *grab* checks whether a packet has a share left, and an *open*
+//! claims it.
 
 use redpacket_packets::limits::MAX_PAGE_ITEMS;
 use redpacket_packets::read::YearView;

@@ -1,5 +1,5 @@
-//! The writer dies at each step of a script, and the power fails. The log must then open with all that was
-//! acknowledged, and at most a part of one more job.
+//! The writer dies at each step of a script, and the power fails. The log must then open with all
+//! that was acknowledged, and at most a part of one more job.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -89,7 +89,8 @@ fn random_script(seed: u64) -> Script {
     script
 }
 
-/// One shard purges nothing, so its entries are copied. Its writes are small enough for zeros ahead.
+/// One shard purges nothing, so its entries are copied. Its writes are small enough for zeros
+/// ahead.
 fn script_with_garbage_collection() -> Script {
     let mut script: Script = (0..10).map(|index| (SHARDS[0], vec![append(1, index, 10)])).collect();
     for index in 1..22 {
@@ -114,7 +115,8 @@ fn commit(writer: &mut LogWriter, shard: ShardId, ops: &[LogOp]) -> bool {
     receiver.recv().expect("the writer answers").is_ok()
 }
 
-/// Runs the script until a job fails, and returns what the log may then have. Returns `None` if none fails.
+/// Runs the script until a job fails, and returns what the log may then have. Returns `None` if
+/// none fails.
 fn run_until_failure(files: &SimulatedFiles, script: &Script) -> Option<Vec<ExpectedLogs>> {
     let mut logs = ExpectedLogs::new();
     let Ok(mut writer) = open(files) else { return Some(vec![logs]) };

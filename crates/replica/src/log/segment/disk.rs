@@ -38,8 +38,8 @@ pub(super) struct Segment {
     /// were written before, so the writer need not fill them with zeros.
     pub recycled_bytes: u64,
     pub file: Box<dyn OpenFile>,
-    /// The scrub has found damage that would fail the next start. If the segment is the newest, the writer
-    /// seals it.
+    /// The scrub has found damage that would fail the next start. If the segment is the newest, the
+    /// writer seals it.
     pub is_damaged: AtomicBool,
     path: PathBuf,
 }
@@ -114,7 +114,8 @@ impl LogDir {
         Ok(Self { path: path.to_owned(), segment_bytes, files, volume: Volume::unlimited() })
     }
 
-    /// The path of the sync marker. It is beside the directory, so one sync makes both names durable.
+    /// The path of the sync marker. It is beside the directory, so one sync makes both names
+    /// durable.
     pub(super) fn marker_path(&self) -> PathBuf {
         self.path.with_extension("synced")
     }

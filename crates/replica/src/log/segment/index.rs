@@ -159,8 +159,8 @@ impl SegmentIndex {
     /// last one.
     ///
     /// A gap between the last purged entry and the first entry is allowed here, because a later
-    /// record may contain the purge that deleted the entries in between. That gap is checked after the
-    /// whole log was read.
+    /// record may contain the purge that deleted the entries in between. That gap is checked after
+    /// the whole log was read.
     pub(super) fn apply(
         &mut self,
         shard: ShardId,

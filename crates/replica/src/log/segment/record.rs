@@ -1,5 +1,5 @@
-//! The binary format of the log's files (segments) and their records. A record contains one change to
-//! the log of one shard. Golden tests fix the bytes.
+//! The binary format of the log's files (segments) and their records. A record contains one change
+//! to the log of one shard. Golden tests fix the bytes.
 //!
 //! ```text
 //!  segment   header | record | record | … | footer, if the segment is sealed

@@ -39,7 +39,8 @@ pub(super) struct BlockReader<'a> {
 }
 
 impl<'a> BlockReader<'a> {
-    /// Reads nothing beyond the offset `end`. The writer may cut off what follows the synced records.
+    /// Reads nothing beyond the offset `end`. The writer may cut off what follows the synced
+    /// records.
     pub(super) fn up_to(segment: &'a Segment, end: u64) -> io::Result<Self> {
         let file_bytes = segment.file.bytes()?.min(end);
         Ok(Self { segment, file_bytes, block: Bytes::new(), block_offset: 0 })

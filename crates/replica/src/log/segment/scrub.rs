@@ -1,12 +1,12 @@
-//! Scrubbing of the log: reads the segments in the background, to find damage while other members still
-//! have the entries.
+//! Scrubbing of the log: reads the segments in the background, to find damage while other members
+//! still have the entries.
 //!
 //! A step checks the records of some entries. At the end of a segment its header and footer are
 //! checked, because the next start needs them. Purged and truncated entries are skipped.
 //! The index is not locked while the disk is read.
 //!
-//! The newest segment has no footer, so a start needs all its records. If one is damaged, the writer seals
-//! the segment. The footer is made from the index in memory, and has the votes too.
+//! The newest segment has no footer, so a start needs all its records. If one is damaged, the
+//! writer seals the segment. The footer is made from the index in memory, and has the votes too.
 
 use std::io;
 use std::num::NonZeroU64;
@@ -239,8 +239,8 @@ fn check_header_and_footer(segment: &Segment, is_sealed: bool) -> io::Result<u64
     Ok(segment.file.bytes()?.saturating_sub(end))
 }
 
-/// Each shard's last entry in segment `number` or an earlier one. If they are reported as damaged, they
-/// are purged, and so the segment is deleted before a start needs it.
+/// Each shard's last entry in segment `number` or an earlier one. If they are reported as damaged,
+/// they are purged, and so the segment is deleted before a start needs it.
 fn last_entries_up_to(index: &SegmentIndex, number: u64) -> Vec<(ShardId, u64)> {
     let mut last_entries = Vec::new();
     for (shard, entries) in &index.shards {

@@ -1,7 +1,8 @@
-//! The segment log on a simulated disk. A task takes the place of the writer's thread, so that an fsync
-//! takes simulated time.
+//! The segment log on a simulated disk. A task takes the place of the writer's thread, so that an
+//! fsync takes simulated time.
 //!
-//! The disk also has the flushed rows of each shard, so that a crash affects the log and the rows together.
+//! The disk also has the flushed rows of each shard, so that a crash affects the log and the rows
+//! together.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -183,8 +184,8 @@ impl MemoryDisk {
             || image.rows.values().any(|rows| contains(rows, wanted))
     }
 
-    /// Loses the newest `count` synced entries of a shard, like a disk that ignores fsync. Flushed rows
-    /// stay. The node must be down.
+    /// Loses the newest `count` synced entries of a shard, like a disk that ignores fsync. Flushed
+    /// rows stay. The node must be down.
     pub(crate) fn lose_synced_entries(&self, shard: ShardId, count: usize) {
         let mut writer = self.state.lock().image.open_writer().expect("the log is intact");
         let next_index = writer.index().read().next_index(shard);
@@ -287,8 +288,8 @@ pub(crate) struct SimulatedLog {
 }
 
 impl SimulatedLog {
-    /// Opens the log. `fsync_duration` returns how long the next fsync takes. Panics if the log does not
-    /// open, because no fault of this disk may cause that.
+    /// Opens the log. `fsync_duration` returns how long the next fsync takes. Panics if the log
+    /// does not open, because no fault of this disk may cause that.
     pub(crate) fn open(
         disk: Arc<MemoryDisk>,
         mut fsync_duration: impl FnMut() -> Duration + Send + 'static,

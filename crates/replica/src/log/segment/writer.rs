@@ -350,7 +350,8 @@ impl LogWriter {
     }
 }
 
-/// Creates a segment that begins with the metadata of all shards. Returns it with the end of those records.
+/// Creates a segment that begins with the metadata of all shards. Returns it with the end of those
+/// records.
 fn create_segment(
     dir: &LogDir,
     index: &SegmentIndex,

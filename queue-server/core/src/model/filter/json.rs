@@ -173,7 +173,8 @@ impl Parser<'_> {
                 return Some(text);
             }
 
-            // Consecutive escapes are decoded together, because two of them may form a surrogate pair.
+            // Consecutive escapes are decoded together, because two of them may form a surrogate
+            // pair.
             let mut units = Vec::new();
             while let Some(escaped) = self.rest.strip_prefix('\\') {
                 let (unit, rest) = split_escape(escaped)?;

@@ -63,7 +63,8 @@ pub(crate) enum Rule {
     BindingKey(String),
 }
 
-/// The steps that the filters of one publish may still take. It is `None` once they have taken too many.
+/// The steps that the filters of one publish may still take. It is `None` once they have taken too
+/// many.
 pub(crate) struct FilterBudget(Cell<Option<usize>>);
 
 impl FilterBudget {

@@ -76,7 +76,8 @@ struct Compiler {
 /// A compiled part of a policy.
 struct Compiled {
     filter: Filter,
-    /// As AWS counts it: over all alternatives, the sum of the products of each key's rules and depth.
+    /// As AWS counts it: over all alternatives, the sum of the products of each key's rules and
+    /// depth.
     complexity: usize,
 }
 

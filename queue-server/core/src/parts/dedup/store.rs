@@ -13,8 +13,9 @@
 //! That memory is limited only by the rate of requests, so the index takes only windows of up to
 //! five minutes. Any other key has a lookup row, and a pack of its own with the hash 0.
 //!
-//! Invariant: a hash other than 0 is in one pack only, and the index has that pack. If two keys have
-//! the same hash of 64 bits, the earlier one is forgotten; no key is ever mistaken for another.
+//! Invariant: a hash other than 0 is in one pack only, and the index has that pack. If two keys
+//! have the same hash of 64 bits, the earlier one is forgotten; no key is ever mistaken for
+//! another.
 
 use bytes::Bytes;
 use tercet_machine::{

@@ -7,7 +7,8 @@
 //!
 //! The *service time* of a lane or tenant is when it was last served. It is a logical time: the
 //! value of the queue's delivery counter. A lane or tenant that is new or was just served goes to
-//! the back, so each waits for at most one round. Among equal times, the lower lane number is first.
+//! the back, so each waits for at most one round. Among equal times, the lower lane number is
+//! first.
 //!
 //! A tenant has no state of its own, because in a fair queue most tenants have a single lane. Its
 //! service time is in its first lane (see `lane_table`).
@@ -24,8 +25,8 @@ use crate::parts::ready::lane_table::{LaneTable, NumberedLane};
 /// and the number of its next lane.
 type TenantKey = [u64; 3];
 
-/// The sort key of a lane with a message group: its priority, the two parts of its tenant's hash, its
-/// service time, and its number.
+/// The sort key of a lane with a message group: its priority, the two parts of its tenant's hash,
+/// its service time, and its number.
 type GroupKey = [u64; 5];
 
 /// The order in which the lanes of a queue are served.
@@ -33,8 +34,8 @@ type GroupKey = [u64; 5];
 pub(crate) struct FairScheduler {
     /// Tenants with a lane that can be served now, by their [`TenantKey`].
     tenants: PackedSet<3>,
-    /// The lanes of message groups that can be served now, by their [`GroupKey`]. A tenant has at most one
-    /// other lane, which is its first.
+    /// The lanes of message groups that can be served now, by their [`GroupKey`]. A tenant has at
+    /// most one other lane, which is its first.
     groups: PackedSet<5>,
     /// The number of lanes that can be served now, over all tenants.
     ready_lanes: u64,
@@ -124,7 +125,8 @@ impl FairScheduler {
         first_lanes.flat_map(|first| self.lanes_in_order(first))
     }
 
-    /// The lanes of a tenant that can be served, in the order of service. `first` is its first lane.
+    /// The lanes of a tenant that can be served, in the order of service. `first` is its first
+    /// lane.
     fn lanes_in_order(&self, first: NumberedLane) -> impl Iterator<Item = u32> {
         let tenant @ [priority, high, low] = first.state.name.tenant_key();
         let groups = self.groups.iter_from([priority, high, low, 0, 0]);
@@ -144,8 +146,8 @@ impl FairScheduler {
         })
     }
 
-    /// The sort key of the tenant with this first lane. Returns `None` if it is throttled, or has nothing to
-    /// deliver.
+    /// The sort key of the tenant with this first lane. Returns `None` if it is throttled, or has
+    /// nothing to deliver.
     fn tenant_key(&self, first: NumberedLane) -> Option<TenantKey> {
         if self.is_throttled(first.state.name.tenant) {
             return None;
@@ -204,8 +206,9 @@ impl FairScheduler {
     }
 }
 
-/// The lanes whose keys change if `tenant` is throttled. At each priority, these are the first lane of that
-/// tenant, and the regular and the deferred lane of a message group that counts as that tenant.
+/// The lanes whose keys change if `tenant` is throttled. At each priority, these are the first lane
+/// of that tenant, and the regular and the deferred lane of a message group that counts as that
+/// tenant.
 fn lanes_affected_by_throttling(table: &LaneTable, tenant: NameHash) -> Vec<NumberedLane> {
     let numbers = (0..=MAX_PRIORITY).flat_map(|priority| {
         let name = LaneName { priority, ..LaneName::default() };

@@ -233,7 +233,8 @@ impl QueueLane {
         self.parked.increase(1);
     }
 
-    /// Drops the visible and the parked messages, and the reservations for delayed and half messages.
+    /// Drops the visible and the parked messages, and the reservations for delayed and half
+    /// messages.
     pub(crate) fn purge(&mut self) {
         self.watermarks.purged_below = self.watermarks.next;
         self.stale.increase(self.visible.plus(self.parked));

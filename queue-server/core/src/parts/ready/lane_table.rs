@@ -3,9 +3,9 @@
 //! A lane that has changed is likely to change again. So it stays unpacked until there are too many
 //! such lanes, or until its queue is no longer among the busy ones, see `busy_queues`.
 //!
-//! A purge does not visit the lanes. It starts a new *generation*, and a lane of an earlier generation is
-//! purged whenever it is read. That gives the same result at any later time, because a lane moves
-//! to the current generation with its next change.
+//! A purge does not visit the lanes. It starts a new *generation*, and a lane of an earlier
+//! generation is purged whenever it is read. That gives the same result at any later time, because
+//! a lane moves to the current generation with its next change.
 
 use std::collections::BTreeMap;
 

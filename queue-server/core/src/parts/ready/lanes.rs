@@ -90,7 +90,8 @@ pub(crate) struct Lanes {
 struct ActiveLanes {
     /// By whether they are deferred, and by number.
     by_number: PackedSet<2>,
-    /// Those that can be served, by the lower bound of when their visible messages were enqueued, and by number.
+    /// Those that can be served, by the lower bound of when their visible messages were enqueued,
+    /// and by number.
     ready_by_age: PackedSet<2>,
     /// The others: message groups that wait for an earlier message.
     blocked_by_age: PackedSet<2>,
@@ -580,7 +581,8 @@ impl Lanes {
         self.new_lane_start = self.new_lane_start.max(next_number);
         self.dirty.insert(lane);
 
-        // A deferred lane that has waited for this one can be served now, unless messages are still arriving.
+        // A deferred lane that has waited for this one can be served now, unless messages are still
+        // arriving.
         if state.name.has_group()
             && !state.name.is_deferred
             && let Some(deferred) = self.table.find(&state.name.to_deferred())

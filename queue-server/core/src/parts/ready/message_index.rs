@@ -13,9 +13,9 @@
 //! packed, and an ack reads no rows. So the index records which messages are packed. In nearly all
 //! pages either all or none are, and one value is enough. Other pages have a bitmap.
 //!
-//! In this index, *ready* means neither leased, parked nor retained for a rewind. That includes messages
-//! that were purged or have expired, and so are not visible, until they are erased (see the floor
-//! in `lanes`).
+//! In this index, *ready* means neither leased, parked nor retained for a rewind. That includes
+//! messages that were purged or have expired, and so are not visible, until they are erased (see
+//! the floor in `lanes`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -95,7 +95,8 @@ impl Pages {
     }
 }
 
-/// Messages of one page with consecutive positions and ids. They are indexed, leased and removed in one step.
+/// Messages of one page with consecutive positions and ids. They are indexed, leased and removed in
+/// one step.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct IndexedRun {
     /// The position of the first.
@@ -203,7 +204,8 @@ impl MessageIndex {
         self.ids.get(seq).expect("the position has a message")
     }
 
-    /// The message at `seq` and those that continue it, `max_count` at most. Invariant: there is one.
+    /// The message at `seq` and those that continue it, `max_count` at most. Invariant: there is
+    /// one.
     pub(crate) fn run_at(&self, seq: u64, max_count: u64) -> IndexedRun {
         let run = self.ids.run_from(seq).expect("the position has a message");
         IndexedRun::new(seq, MessageRun { count: run.count.min(max_count), ..run })
@@ -214,8 +216,8 @@ impl MessageIndex {
         self.ids.get(seq)
     }
 
-    /// The present and former positions of `id`. May look at every run; former positions are forgotten
-    /// with their page.
+    /// The present and former positions of `id`. May look at every run; former positions are
+    /// forgotten with their page.
     pub(crate) fn positions_of(&self, id: MessageId) -> impl Iterator<Item = u64> {
         self.ids.positions_of(id)
     }
@@ -302,8 +304,8 @@ impl MessageIndex {
         taken
     }
 
-    /// Removes messages that are not ready. If they were the last of their page, returns the packs whose
-    /// rows the caller has to delete.
+    /// Removes messages that are not ready. If they were the last of their page, returns the packs
+    /// whose rows the caller has to delete.
     pub(crate) fn remove(&mut self, run: IndexedRun) -> Vec<u64> {
         let page = page_of(run.seq);
         let PageSummary { count, packing } = self.pages.get(page);
@@ -404,14 +406,15 @@ impl MessageIndex {
         Ok(())
     }
 
-    /// Loads a leased or parked message. Returns false if the row is damaged: the position has no message, or
-    /// is ready.
+    /// Loads a leased or parked message. Returns false if the row is damaged: the position has no
+    /// message, or is ready.
     pub(crate) fn load_leased(&mut self, seq: u64) -> bool {
         self.count_loaded_messages(page_of(seq), 1);
         self.ids.get(seq).is_some() && !self.ready.contains(seq)
     }
 
-    /// Adds `count` loaded messages to the message count of a page. Damaged rows may claim any number.
+    /// Adds `count` loaded messages to the message count of a page. Damaged rows may claim any
+    /// number.
     pub(crate) fn count_loaded_messages(&mut self, page: u64, count: u64) {
         let mut summary = self.pages.get(page);
         summary.count = summary.count.saturating_add(u16::try_from(count).unwrap_or(u16::MAX));

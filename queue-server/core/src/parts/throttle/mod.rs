@@ -87,8 +87,8 @@ impl Throttle {
         ThrottleSummary { set_back_ms, outdated_from: self.outdated_from }
     }
 
-    /// Whether any tenant may be throttled. After its limit was removed, that lasts until a tick has
-    /// updated its window.
+    /// Whether any tenant may be throttled. After its limit was removed, that lasts until a tick
+    /// has updated its window.
     pub(crate) const fn may_throttle_tenants(&self) -> bool {
         self.has_tenant_limits || self.outdated_from.is_some()
     }
@@ -167,8 +167,8 @@ impl Throttle {
         }
     }
 
-    /// As [`Self::load_limits`], for a change. Returns the subjects whose headroom may have changed.
-    /// Of the windows it updates a limited number, and [`Self::step`] the rest.
+    /// As [`Self::load_limits`], for a change. Returns the subjects whose headroom may have
+    /// changed. Of the windows it updates a limited number, and [`Self::step`] the rest.
     pub(crate) fn set_limits(
         &mut self,
         attributes: &Attributes,

@@ -71,8 +71,8 @@ impl RateWindow {
     }
 
     pub(super) fn add_delivery(&mut self, now: TimestampMs) {
-        // The number of slots is capped. After a change to a shorter period, new slots would otherwise pile up
-        // behind those of the former one.
+        // The number of slots is capped. After a change to a shorter period, new slots would
+        // otherwise pile up behind those of the former one.
         let has_all_slots = self.slots.len() as u64 > RATE_SLOTS;
         let slot_ms = self.rate.period_ms().div_ceil(RATE_SLOTS);
 
@@ -140,8 +140,8 @@ impl RateWindow {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RateWindows {
     queue: QueueId,
-    /// The sum of all steps by which the time was set back. Stored times include it, so that such a step
-    /// need not rewrite them.
+    /// The sum of all steps by which the time was set back. Stored times include it, so that such a
+    /// step need not rewrite them.
     set_back_ms: u64,
     /// By subject and index.
     slots: PackedMap<3, 5>,

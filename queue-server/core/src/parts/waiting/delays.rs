@@ -146,7 +146,8 @@ impl Delays {
         self.summary.correction
     }
 
-    /// Records that the time was set back. Ticks then correct the delays that began at the wrong time.
+    /// Records that the time was set back. Ticks then correct the delays that began at the wrong
+    /// time.
     pub(crate) fn begin_correction(&mut self, set_back: SetBack) {
         let unchecked = DelayKey::first_of(self.summary.generation);
         self.summary.correction =

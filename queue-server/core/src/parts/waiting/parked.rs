@@ -1,8 +1,8 @@
 //! *Parked* messages keep their positions, but are neither ready nor in flight. So a message in
 //! backoff still blocks its message group, and returns to its place.
 //!
-//! Each has a row. They also have a packed index in memory, of about twelve bytes each, because an ack or a
-//! receive reads no rows.
+//! Each has a row. They also have a packed index in memory, of about twelve bytes each, because an
+//! ack or a receive reads no rows.
 //!
 //! A purge only forgets the timers. The positions stay until ticks erase their messages.
 
@@ -49,8 +49,8 @@ impl Parking {
 /// What [`ParkedMessages`] keeps in the row of counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct ParkedSummary {
-    /// The sum of all steps by which the time was set back. Stored times include it, so that such a step
-    /// need not rewrite them.
+    /// The sum of all steps by which the time was set back. Stored times include it, so that such a
+    /// step need not rewrite them.
     #[bilrost(1)]
     set_back_ms: u64,
 }
@@ -119,7 +119,8 @@ impl ParkedMessages {
         self.dead_letters.lanes().chain(self.timers.lanes())
     }
 
-    /// The messages after the given one: first the dead letters, then the others, each lane by lane.
+    /// The messages after the given one: first the dead letters, then the others, each lane by
+    /// lane.
     pub(crate) fn after(
         &self,
         last: Option<(u64, Parking)>,
@@ -208,7 +209,8 @@ impl ParkedMessages {
     }
 }
 
-/// The positions of up to `count` timers that are due by `until`. Each lane gets a share of `count`.
+/// The positions of up to `count` timers that are due by `until`. Each lane gets a share of
+/// `count`.
 fn list_in_turn(index: &TimerIndex, until: TimestampMs, count: usize) -> Vec<u64> {
     let mut seqs = Vec::new();
     let lanes = index.due_lanes(until, count.min(MAX_LANES_PER_TURN));

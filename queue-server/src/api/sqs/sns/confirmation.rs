@@ -28,8 +28,8 @@ impl SqsCall<'_> {
 }
 
 impl Sqs {
-    /// Whether an unsigned request follows a link. The test server also accepts ordinary calls without a
-    /// signature, and tells them apart by their `Version`.
+    /// Whether an unsigned request follows a link. The test server also accepts ordinary calls
+    /// without a signature, and tells them apart by their `Version`.
     pub(in crate::api::sqs) fn is_link(&self, query: &FormPairs) -> bool {
         matches!(parameter(query, "Action"), Some(CONFIRM | UNSUBSCRIBE))
             && (!self.keys.accepts_any_key()

@@ -184,7 +184,8 @@ impl SqsCall<'_> {
         Ok(self.encode(&json!({"Account": ACCOUNT, "UserId": self.user(), "Arn": self.user_arn()})))
     }
 
-    /// The user name that STS reports. The key id may be unchecked, so it is used only if it is a valid name.
+    /// The user name that STS reports. The key id may be unchecked, so it is used only if it is a
+    /// valid name.
     fn user(&self) -> &str {
         if is_queue_name(self.key_id) { self.key_id } else { self.caller.name() }
     }

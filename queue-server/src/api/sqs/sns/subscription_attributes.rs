@@ -256,8 +256,8 @@ fn set_delivery_policy(
         subscription.metadata.insert(key, value.to_owned());
     }
 
-    // A policy with only a rate limit keeps the strategy. Otherwise it would cut a day of retries down to
-    // SNS's default of one minute.
+    // A policy with only a rate limit keeps the strategy. Otherwise it would cut a day of retries
+    // down to SNS's default of one minute.
     if delivery_policy::of_subscription(&subscription.metadata)?.has_retries() {
         subscription.set_strategy(RetryStrategy::DeliveryPolicy);
     }

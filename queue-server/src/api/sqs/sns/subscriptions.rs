@@ -189,14 +189,15 @@ impl SqsCall<'_> {
         Ok(json!({"Subscriptions": page, "NextToken": token}))
     }
 
-    /// Lists the subscriptions of all topics. The page token contains the ARN of the last topic on the
-    /// previous page, and the name of the subscription after which that topic continues.
+    /// Lists the subscriptions of all topics. The page token contains the ARN of the last topic on
+    /// the previous page, and the name of the subscription after which that topic continues.
     pub(super) async fn list_all_subscriptions(&self, params: SnsParams) -> SqsResult<Value> {
         let start = page_start(params.next_token.non_empty())?;
         let (last_arn, mut after) = start.rsplit_once(':').unwrap_or_default();
         let last_topic = last_arn.rsplit(':').next().unwrap_or_default();
 
-        // The names and ARNs of the topics to visit next. The first may be left over from the previous page.
+        // The names and ARNs of the topics to visit next. The first may be left over from the
+        // previous page.
         let mut topics = Vec::new();
         if !after.is_empty() {
             topics.push((last_topic.to_owned(), last_arn.to_owned()));

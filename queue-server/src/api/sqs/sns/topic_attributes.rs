@@ -237,8 +237,8 @@ impl SqsCall<'_> {
         .await
     }
 
-    /// Updates the policy by compare-and-set. `edit` gets the statements, the position of the one with the
-    /// label, and the topic's ARN.
+    /// Updates the policy by compare-and-set. `edit` gets the statements, the position of the one
+    /// with the label, and the topic's ARN.
     async fn edit_topic_policy(
         &self,
         params: &PermissionParams,

@@ -343,7 +343,8 @@ impl LeaderCall for CutInflowRequest {
 /// there, or operates it.
 impl ServiceOperation for StartRedriveRequest {
     fn permission(&self) -> RequiredPermission<'_> {
-        // Such a filter would reveal what the messages contain, and so would a target that the caller chooses.
+        // Such a filter would reveal what the messages contain, and so would a target that the
+        // caller chooses.
         let filters_content = self
             .filter
             .as_ref()

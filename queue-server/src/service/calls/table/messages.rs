@@ -148,15 +148,16 @@ impl LeaderCall for ReceiveRequest {
     fn shorten_wait(&mut self, waited: Duration) {
         self.wait_ms = match self.wait_ms {
             Some(wait_ms) => Some(remaining_ms(wait_ms, waited)),
-            // Only the leader knows the default wait. A poll that has used much of it hardly waits again.
+            // Only the leader knows the default wait. A poll that has used much of it hardly waits
+            // again.
             None if waited > LEADER_TIMEOUT => Some(1),
             None => None,
         };
         self.first_attempt = false;
     }
 
-    /// A receive without a key is a new one. Nobody gets the messages of the lost answer; they become
-    /// visible when their leases end, as they do if the client polls again.
+    /// A receive without a key is a new one. Nobody gets the messages of the lost answer; they
+    /// become visible when their leases end, as they do if the client polls again.
     fn is_idempotent(&self) -> bool {
         true
     }
@@ -434,8 +435,8 @@ impl ServiceOperation for OpenSessionRequest {
     }
 }
 
-/// What is left of a wait. A long poll keeps at least 1 ms, because the in-flight limit refuses short polls,
-/// and only delays long ones.
+/// What is left of a wait. A long poll keeps at least 1 ms, because the in-flight limit refuses
+/// short polls, and only delays long ones.
 fn remaining_ms(wait_ms: u32, waited: Duration) -> u32 {
     let waited_ms = u32::try_from(waited.as_millis()).unwrap_or(u32::MAX);
     wait_ms.saturating_sub(waited_ms).max(wait_ms.min(1))

@@ -27,7 +27,8 @@ use crate::service::queues::admin::{FencedCreateQueue, GetAttributesRequest};
 use crate::service::topics::admin::FencedCreateTopic;
 use crate::service::topics::subscriptions::SubscriberRequest;
 
-/// Collects the calls that one entry point of a node has to decode: gRPC, or forwarding between nodes.
+/// Collects the calls that one entry point of a node has to decode: gRPC, or forwarding between
+/// nodes.
 pub(crate) trait CallRegistry: Sized {
     /// A method of gRPC.
     fn public<C: ServiceOperation + Rpc>(&mut self) {}
@@ -41,8 +42,8 @@ pub(crate) trait CallRegistry: Sized {
         self.forwarded::<C>();
     }
 
-    /// As [`Self::at_leader`], for a method that is called for each message. A client may ask a follower to name the
-    /// leader instead, which saves a hop.
+    /// As [`Self::at_leader`], for a method that is called for each message. A client may ask a
+    /// follower to name the leader instead, which saves a hop.
     fn redirectable<C: ServiceOperation + Rpc + LeaderCall>(&mut self) {
         self.at_leader::<C>();
     }

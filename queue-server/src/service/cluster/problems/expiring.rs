@@ -1,5 +1,5 @@
-//! The rules for what expires at a set time: key pairs, their former secrets, and overrides. Certificates are
-//! checked by the cluster's health report.
+//! The rules for what expires at a set time: key pairs, their former secrets, and overrides.
+//! Certificates are checked by the cluster's health report.
 
 use tercet_admin::problem_list::{CRITICAL, ProblemKind};
 use tercet_machine::TimestampMs;
@@ -13,7 +13,8 @@ use crate::service::convert::wire_override;
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
-/// As for a certificate, this long before a key pair expires there is a warning, which later becomes critical.
+/// As for a certificate, this long before a key pair expires there is a warning, which later
+/// becomes critical.
 const KEY_WARNING_MS: u64 = 30 * DAY_MS;
 const KEY_CRITICAL_MS: u64 = 7 * DAY_MS;
 /// A key pair counts as in use if it was used within this time. That covers a monthly job.
@@ -40,7 +41,8 @@ pub(super) fn key_pairs(node: &Node) -> Vec<Problem> {
     read.unwrap_or_default()
 }
 
-/// The problem stays for a day after the expiry, because a program that is locked out shows nowhere else.
+/// The problem stays for a day after the expiry, because a program that is locked out shows nowhere
+/// else.
 fn key_pair(pair: &KeyPair, now: TimestampMs) -> Option<Problem> {
     let end = pair.expires?;
     let unused_ms = now.since(pair.last_used?);

@@ -55,8 +55,8 @@ fn dead_letter_routes(machine: &QueueMachine) -> BTreeSet<DeadLetterRoute> {
     routes.collect()
 }
 
-/// Keeps the first problem with each reason, and adds the number of the others. A topic can have hundreds of
-/// subscriptions with the same problem.
+/// Keeps the first problem with each reason, and adds the number of the others. A topic can have
+/// hundreds of subscriptions with the same problem.
 fn one_for_each_reason(problems: impl Iterator<Item = Problem>) -> Vec<Problem> {
     let mut by_reason: BTreeMap<String, (Problem, u64)> = BTreeMap::new();
     for problem in problems {
@@ -101,7 +101,8 @@ fn not_delivered(blocked: &BlockedMessages, now: TimestampMs) -> Problem {
         None => ("It".to_owned(), of_queue(kind, name, "its dead-letter queue takes no messages")),
     };
 
-    // This is critical because the publisher notices nothing, and the copies wait for a day at most.
+    // This is critical because the publisher notices nothing, and the copies wait for a day at
+    // most.
     if topic.is_some() && *reason != BlockedReason::QueueMissing {
         CRITICAL.clone_into(&mut problem.severity);
     }
@@ -135,7 +136,8 @@ fn dropping(status: &SubscriptionStatus, dropped: u64) -> Option<Problem> {
     })
 }
 
-/// The reason is the same whether the subscription retries or drops, so that its alert keeps firing.
+/// The reason is the same whether the subscription retries or drops, so that its alert keeps
+/// firing.
 fn of_subscription(topic: &str, name: &str) -> Problem {
     Problem {
         command: command("subscription describe", &[topic, name], &[]),

@@ -1,6 +1,6 @@
-//! The list of what needs an operator's attention. It is the single source for the console, for `tercet
-//! cluster status` and for the metrics, and through them for the alerts. Any node can make it, from the status
-//! of all nodes and a report of each shard.
+//! The list of what needs an operator's attention. It is the single source for the console, for
+//! `tercet cluster status` and for the metrics, and through them for the alerts. Any node can make
+//! it, from the status of all nodes and a report of each shard.
 //!
 //! Invariant: no rule reads what only the leader knows. So all replicas of a shard report the same,
 //! and a failover neither raises a problem nor ends one.

@@ -114,8 +114,8 @@ impl QueueFacts {
         let needs_tenants = is_large_and_old || (visible > 0 && !paused_tenants.is_empty());
         let inspection = if needs_tenants { machine.inspect(view.rows, id).ok() } else { None };
 
-        // With a time to live, the owner wants old messages to expire, though not because of a pause. And
-        // messages that become dead letters at their expiry are not lost.
+        // With a time to live, the owner wants old messages to expire, though not because of a
+        // pause. And messages that become dead letters at their expiry are not lost.
         let has_time_to_live = attributes.drop_expired && !attributes.is_paused;
         let expiry = match machine.oldest_unconsumed(view.rows, id) {
             Ok(Some(enqueued)) if !has_time_to_live && !machine.keeps_expired_messages(id) => {
@@ -155,8 +155,8 @@ impl QueueFacts {
         })
     }
 
-    /// Whether it should have consumers even if it takes dead letters: most of its messages were sent
-    /// to it directly, or were consumed.
+    /// Whether it should have consumers even if it takes dead letters: most of its messages were
+    /// sent to it directly, or were consumed.
     const fn is_for_work(&self) -> bool {
         let QueueTotals { sent, arrived, acked, .. } = self.totals;
         sent > arrived || 2 * acked > sent + arrived

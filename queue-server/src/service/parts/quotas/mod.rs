@@ -37,8 +37,8 @@ pub(crate) struct Quotas {
     teams: RwLock<Arc<Teams>>,
     /// By the patterns of the quotas.
     meters: Mutex<BTreeMap<String, Meter>>,
-    /// The topics of this node's shards that refuse publishes, because the backlog of a subscription would
-    /// fill the disk. The value is the name of that subscription.
+    /// The topics of this node's shards that refuse publishes, because the backlog of a
+    /// subscription would fill the disk. The value is the name of that subscription.
     overflowing: Mutex<BTreeMap<String, String>>,
     /// Wakes the monitor, which sleeps while there is neither a quota nor a publish.
     has_work: tokio::sync::Notify,
@@ -132,7 +132,8 @@ impl Meter {
         }
     }
 
-    /// Checks that the messages fit, and that the bucket has `tokens`. Refuses: `StorageQuotaExceeded`.
+    /// Checks that the messages fit, and that the bucket has `tokens`. Refuses:
+    /// `StorageQuotaExceeded`.
     /// Errors: `RateLimited`.
     fn check(&mut self, volume: MessageVolume, tokens: u64) -> ServiceResult<()> {
         self.refill();
@@ -185,7 +186,8 @@ impl Quotas {
         QuotaUse { stored_bytes: meter.stored_bytes(), sends_per_s: meter.sends_per_s }
     }
 
-    /// Fails if the topic `name` would refuse any message. A publish asks before it runs its filters.
+    /// Fails if the topic `name` would refuse any message. A publish asks before it runs its
+    /// filters.
     pub(in crate::service) fn check_not_exhausted(&self, name: &str) -> ServiceResult<()> {
         self.has_work.notify_one();
 
@@ -199,13 +201,14 @@ impl Quotas {
         self.admit(name, MessageVolume::default())
     }
 
-    /// Whether `target` has a quota that does not also cover `source`. Only such a quota counts the messages
-    /// that flow between them.
+    /// Whether `target` has a quota that does not also cover `source`. Only such a quota counts the
+    /// messages that flow between them.
     pub(in crate::service) fn meters_flow(&self, source: &str, target: &str) -> bool {
         self.meters.lock().keys().any(|pattern| is_entered(pattern, source, target))
     }
 
-    /// Counts messages that flow from `source` to `target`, unless a quota that they enter refuses them.
+    /// Counts messages that flow from `source` to `target`, unless a quota that they enter refuses
+    /// them.
     pub(in crate::service) fn admit_flow(
         &self,
         source: &str,
@@ -215,8 +218,9 @@ impl Quotas {
         self.admit_where(|pattern| is_entered(pattern, source, target), volume, 1).is_ok()
     }
 
-    /// Where a subscription may push; see [`tercet_queue_core::SubscriptionAttributes::subscriber`]. A guest
-    /// without a team is also bound by the lists of the topic, but does not get their private networks.
+    /// Where a subscription may push; see
+    /// [`tercet_queue_core::SubscriptionAttributes::subscriber`]. A guest without a team is also
+    /// bound by the lists of the topic, but does not get their private networks.
     pub(crate) fn push_destinations(&self, topic: &str, subscriber: &str) -> Destinations {
         let own = self.listed_destinations(subscriber);
         if subscriber == topic || self.teams().of(subscriber).is_some() {
@@ -257,8 +261,8 @@ impl Quotas {
 
     /// Checks a command, and queues it for the log of a shard that this node leads.
     ///
-    /// Refuses: a command that is too large, or exceeds its team's share or a quota of stored bytes. Errors:
-    /// `RateLimited`, `NotLeader`.
+    /// Refuses: a command that is too large, or exceeds its team's share or a quota of stored
+    /// bytes. Errors: `RateLimited`, `NotLeader`.
     pub(crate) async fn propose(
         &self,
         shard: &RaftGroup<QueueMachine>,
@@ -296,7 +300,8 @@ impl Quotas {
         Ok(Proposed { reply, may_receive, _creating })
     }
 
-    /// Counts the messages of a command against the quotas of `name`, unless one of them refuses it.
+    /// Counts the messages of a command against the quotas of `name`, unless one of them refuses
+    /// it.
     fn admit_command(
         &self,
         shard: &RaftGroup<QueueMachine>,
@@ -313,7 +318,8 @@ impl Quotas {
         self.admit_where(|pattern| matches_pattern(pattern, name), volume, tokens)
     }
 
-    /// What a command adds to the quotas of `name`. Copies for subscribers outside of them do not count.
+    /// What a command adds to the quotas of `name`. Copies for subscribers outside of them do not
+    /// count.
     fn volume_of(
         &self,
         shard: &RaftGroup<QueueMachine>,
@@ -344,9 +350,9 @@ impl Quotas {
         self.admit_where(|pattern| matches_pattern(pattern, name), volume, 1)
     }
 
-    /// Counts messages against all quotas whose pattern `applies`, unless one of them refuses. Each bucket
-    /// must have `tokens`. That may be fewer than there are messages, because one call can be larger than the
-    /// bucket, which then goes into debt.
+    /// Counts messages against all quotas whose pattern `applies`, unless one of them refuses. Each
+    /// bucket must have `tokens`. That may be fewer than there are messages, because one call can
+    /// be larger than the bucket, which then goes into debt.
     fn admit_where(
         &self,
         applies: impl Fn(&str) -> bool,
@@ -368,7 +374,8 @@ impl Quotas {
         Ok(())
     }
 
-    /// Replaces the teams and quotas by those of the directory. A quota that stays keeps its measured use.
+    /// Replaces the teams and quotas by those of the directory. A quota that stays keeps its
+    /// measured use.
     fn replace(&self, teams: Teams, quotas: Vec<Quota>) {
         *self.teams.write() = Arc::new(teams);
 

@@ -49,9 +49,9 @@ impl WaitingCopies {
         copies.collect()
     }
 
-    /// Whether these copies count against a quota. Copies for a queue of another team count only once they
-    /// are in that queue. Otherwise they would use up the quota for which they wait. Those of a paused
-    /// subscription do not count, because nobody can consume them.
+    /// Whether these copies count against a quota. Copies for a queue of another team count only
+    /// once they are in that queue. Otherwise they would use up the quota for which they wait.
+    /// Those of a paused subscription do not count, because nobody can consume them.
     fn count_against(&self, pattern: &str) -> bool {
         self.counters.count > 0
             && !self.is_paused
@@ -168,8 +168,8 @@ impl StoredBytes {
         Some(sums.collect())
     }
 
-    /// The topic and the name of each subscription whose copies take more than the disk has left. So a
-    /// subscription, like a team, can use at most half of the space that is available to it.
+    /// The topic and the name of each subscription whose copies take more than the disk has left.
+    /// So a subscription, like a team, can use at most half of the space that is available to it.
     pub(super) fn overflowing(&self, usable_bytes: u64) -> impl Iterator<Item = (String, String)> {
         let large =
             self.copies.iter().filter(move |it| self.queues[&it.queue].bytes > usable_bytes);

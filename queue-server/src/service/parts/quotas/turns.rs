@@ -1,8 +1,8 @@
-//! Fair queuing in front of a shard's log. It limits the work that one party has proposed, and that is not
-//! applied yet. A party is a team, or a queue or topic without one.
+//! Fair queuing in front of a shard's log. It limits the work that one party has proposed, and that
+//! is not applied yet. A party is a team, or a queue or topic without one.
 //!
-//! A party's further commands wait here, in the order of their arrival. So any command waits behind at
-//! most [`MAX_WORK`] of each other party, or behind one larger command.
+//! A party's further commands wait here, in the order of their arrival. So any command waits behind
+//! at most [`MAX_WORK`] of each other party, or behind one larger command.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,9 +16,11 @@ use tokio::sync::{OwnedMutexGuard, Semaphore};
 
 /// The most unapplied work of a party, in plain messages. Applying it takes about 10 ms.
 const MAX_WORK: usize = 4_096;
-/// The least work that a command is charged. So a party has at most an eighth of the waiting commands.
+/// The least work that a command is charged. So a party has at most an eighth of the waiting
+/// commands.
 const MIN_WORK: usize = MAX_WORK / (MAX_PROPOSALS_WAITING / 8);
-/// The bytes that are charged as one message. So a party has at most an eighth of the waiting bytes.
+/// The bytes that are charged as one message. So a party has at most an eighth of the waiting
+/// bytes.
 const BYTES_PER_MESSAGE: usize = MAX_PROPOSALS_WAITING_BYTES / 8 / MAX_WORK;
 
 /// The turns of all parties in all shards.
@@ -69,8 +71,8 @@ impl Turn {
         Arc::clone(&self.creating).lock_owned().await
     }
 
-    /// Waits until the party is below its limit, and queues a command for the log. `work` is that of
-    /// [`QueueMachine::work_of`].
+    /// Waits until the party is below its limit, and queues a command for the log. `work` is that
+    /// of [`QueueMachine::work_of`].
     pub(super) async fn propose(
         &self,
         shard: &RaftGroup<QueueMachine>,
@@ -88,12 +90,14 @@ impl Turn {
                 permit = Arc::clone(&self.work).acquire_many_owned(work) => {
                     shard.start_proposal(request, command, permit.ok())
                 }
-                // Otherwise this would wait behind the earlier commands until the network is repaired.
+                // Otherwise this would wait behind the earlier commands until the network is
+                // repaired.
                 () = shard.wait_until_cut_off() => Err(ProposeError::NotLeader { leader: None }),
             }
         };
 
-        // If tokio made this task yield, it would lose its place, and a producer's sends would be reordered.
+        // If tokio made this task yield, it would lose its place, and a producer's sends would be
+        // reordered.
         tokio::task::unconstrained(in_turn).await
     }
 }
