@@ -127,7 +127,7 @@ fn a_new_cluster_does_not_take_over_the_context_of_one_whose_folder_has_moved() 
 }
 
 #[test]
-fn a_refused_start_leaves_a_running_local_cluster_usable() {
+fn a_refused_start_leaves_a_local_cluster_usable() {
     let cluster = LocalCluster::empty();
     cluster.run_ok(&["dev", "up", "--nodes", "1"]);
 
@@ -135,6 +135,14 @@ fn a_refused_start_leaves_a_running_local_cluster_usable() {
     assert!(text.contains("already running"), "{text}");
     assert!(!cluster.path().join("cluster.key").exists());
     cluster.run_ok(&["queue", "list"]);
+
+    cluster.run_ok(&["dev", "down"]);
+    for change in ["--keys", "--nodes=2"] {
+        let text = output_text(&cluster.run(&["dev", "up", "--tls", change]));
+        assert!(text.contains("of an existing cluster cannot change"), "{text}");
+    }
+    let text = output_text(&cluster.run(&["dev", "up"]));
+    assert!(text.contains("at any node that is up: http://"), "{text}");
 }
 
 #[cfg(target_os = "linux")]

@@ -135,6 +135,21 @@ fn no_share_is_said_to_have_arrived_while_its_ledger_stalls() {
     assert_holds(1, |seed| run_plan(Plan::quiet(seed), || (), stall_ledger));
 }
 
+/// The sets have different nodes, so each remembers the leader of the other.
+#[test]
+fn money_of_another_set_reaches_the_successor_of_a_damaged_leader() {
+    let damage_leader = async |cluster: &Cluster| {
+        sleep(Duration::from_secs(3)).await;
+        let shard = SetId(1).ledger_shard();
+        let (node, _) = cluster.status().await.leader(shard.0).expect("a leader");
+        cluster.inject(Fault::Disk { node, fault: DiskFault::DamagedRows(shard) });
+    };
+    let mut plan = Plan::quiet(1);
+    plan.app.nodes = 6;
+    let report = run_plan(plan, || (), damage_leader);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
 #[test]
 fn a_leader_with_damaged_rows_passes_its_calls_on_until_it_is_repaired() {
     for shard in [1, 2] {
