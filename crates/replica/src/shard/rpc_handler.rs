@@ -100,7 +100,8 @@ impl<M: Machine> RpcHandler<M> {
             }
             Request::Propose { level, request, urgency, is_system, command } => {
                 if let Err(error) = self.shard.0.state.metadata.level.observe(level) {
-                    return Ok(ProposeResponse::NotApplied(error.to_string()).to_bytes());
+                    let error = ProposeError::NotApplied(error.to_string());
+                    return Ok(propose_response(&self.shard, Err(error)).to_bytes());
                 }
 
                 let command = if is_system {
@@ -506,12 +507,15 @@ fn propose_response<M: Machine>(
     shard: &RaftGroup<M>,
     result: Result<(Answer, LogId), ProposeError>,
 ) -> ProposeResponse {
-    let is_stopping = shard.0.proposals.is_closed();
+    // A node without a replica keeps sending to its last leader until that says `NotLeader`. So a
+    // former leader must not answer with a reason of its own, such as a halt.
+    let cannot_lead = shard.0.proposals.is_closed() || !shard.is_leader();
+
     match result {
         Ok((answer, log_id)) => ProposeResponse::Applied { answer, log_id },
         Err(ProposeError::Unknown(reason)) => ProposeResponse::Unknown(reason),
         Err(ProposeError::NotLeader { .. }) => ProposeResponse::NotLeader,
-        Err(ProposeError::NotApplied(_)) if is_stopping => ProposeResponse::NotLeader,
+        Err(ProposeError::NotApplied(_)) if cannot_lead => ProposeResponse::NotLeader,
         Err(ProposeError::NotApplied(reason)) => ProposeResponse::NotApplied(reason),
         Err(ProposeError::Refused(refusal)) => ProposeResponse::NotApplied(refusal.to_string()),
     }
