@@ -12,6 +12,7 @@ use serde_json::Value;
 use crate::cert;
 use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
+use crate::files::is_present;
 use crate::http_client::{HttpTarget, parse_url};
 use crate::key;
 use crate::local::{self, LocalClusterOptions, NodeSelector};
@@ -113,8 +114,7 @@ pub(crate) async fn run(options: &CommonOptions, command: DevCommand) -> Result<
         DevCommand::Reset(server) => server.control("reset", output).await?,
         DevCommand::Up { layout, tls, keys } => {
             let directory = ClusterDir::create(&path)?;
-            // Every later command uses the files that are created here, but running nodes do not.
-            local::check_is_stopped(&directory, &directory.read()?.unwrap_or_default())?;
+            check_can_start(&directory, &layout, keys)?;
             if tls {
                 cert::init_local(&directory)?;
             }
@@ -198,6 +198,33 @@ fn print_endpoints(directory: &ClusterDir, cluster: &ClusterFile) {
     if !directory.operator_key().exists() {
         output::out("Sign with the key pair AKIDlocal and its secret local, in any region.");
     }
+
+    let is_open = cluster.queue_flags.iter().any(|flag| flag.starts_with("--tls-open"));
+    if directory.authority().exists() && !is_open {
+        output::out(&format!(
+            "SQS, SNS and the console need a client certificate, such as that in {}.\n\
+             To do without one, start with --keys --queue-flag=--tls-open=http.",
+            directory.operator_certs().display()
+        ));
+    }
+}
+
+/// The checks that precede the creation of keys and certificates. Every later command would use
+/// those files, even if this one fails.
+fn check_can_start(
+    directory: &ClusterDir,
+    layout: &LocalClusterOptions,
+    wants_keys: bool,
+) -> Result<(), Error> {
+    let Some(cluster) = directory.read()? else { return Ok(()) };
+    local::check_is_stopped(directory, &cluster)?;
+    local::check_layout(&cluster, layout)?;
+
+    // A new cluster key would not open the messages that are stored.
+    if wants_keys && !is_present(&directory.cluster_key())? {
+        return Err(local::cannot_change("keys"));
+    }
+    Ok(())
 }
 
 fn scheme(directory: &ClusterDir) -> &'static str {

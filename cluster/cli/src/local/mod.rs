@@ -185,15 +185,10 @@ fn add_missing_nodes(
     cluster: &mut ClusterFile,
     options: &LocalClusterOptions,
 ) -> Result<(), Error> {
+    check_layout(cluster, options)?;
+
     let is_new = cluster.queue.is_empty();
     let adds_app = options.app && cluster.app.is_empty();
-    if !is_new && let Some(what) = changed_layout(cluster, options, adds_app) {
-        let advice = "use another --dir for a new cluster";
-        return Err(Error::Other(format!(
-            "the {what} of an existing cluster cannot change; {advice}"
-        )));
-    }
-
     let nodes = if is_new {
         options.nodes.map_or(to_usize(DEFAULT_NODES), to_usize)
     } else {
@@ -225,6 +220,28 @@ fn add_missing_nodes(
             (1..=app_nodes).map(|number| new_node(format!("a{number}"), &mut ports)).collect();
     }
     Ok(())
+}
+
+/// Fails if the options contradict the nodes that exist.
+pub(crate) fn check_layout(
+    cluster: &ClusterFile,
+    options: &LocalClusterOptions,
+) -> Result<(), Error> {
+    if cluster.queue.is_empty() {
+        return Ok(());
+    }
+
+    let adds_app = options.app && cluster.app.is_empty();
+    match changed_layout(cluster, options, adds_app) {
+        Some(what) => Err(cannot_change(what)),
+        None => Ok(()),
+    }
+}
+
+/// The refusal of an option that applies only to a new cluster.
+pub(crate) fn cannot_change(what: &str) -> Error {
+    let advice = "for a new cluster, delete its directory or use another --dir";
+    Error::Other(format!("the {what} of an existing cluster cannot change; {advice}"))
 }
 
 /// What the options would change of an existing cluster, in words.
