@@ -175,13 +175,20 @@ fn must_serve(cluster: &Cluster, connectivity: &Connectivity, node: u64, unit: u
         && connectivity.are_joined(first, last)
 }
 
+fn is_interrupted_delete(failure: &Failure) -> bool {
+    matches!(failure, Failure::Failed("DeleteMessage", error) if error.contains(" broke: "))
+}
+
 fn check_node(cluster: &Cluster, connectivity: &Connectivity, result: &NodeResult) {
     let NodeResult { node, failures, readiness } = result;
     let world = &cluster.world;
     let is_gray = cluster.faults().has_gray_failure();
     for (unit, failures) in failures {
-        // A lossy link can change its route at any time, which ends the calls in flight.
-        let is_chance = is_gray && failures.len() < ROUNDS;
+        // A lossy link can change its route at any time, which ends the calls in flight. A node
+        // repeats such a send or receive, but leaves a delete to the SDK. So deletes may fail in
+        // each round, and the calls before them have then shown that the node serves.
+        let lasting = failures.iter().filter(|it| !is_interrupted_delete(it));
+        let is_chance = is_gray && lasting.count() < ROUNDS;
         match failures.first() {
             Some(failure) if !is_chance && must_serve(cluster, connectivity, *node, *unit) => {
                 world.report(format!("stall: node {node} does not serve unit {unit}: {failure:?}"));
