@@ -353,3 +353,10 @@ fn calls_without_retries_outlast_a_leader_that_hangs() {
         })
     });
 }
+
+/// The large packets of node 3 are dropped. It still gets all entries, and answers heartbeats.
+#[test]
+fn a_drained_leader_does_not_hand_over_to_a_node_with_a_broken_link() {
+    let report = run_seed(8_673_024_001_964_186_475);
+    assert!(report.violations.is_empty(), "{report}");
+}

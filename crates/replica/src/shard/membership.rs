@@ -455,6 +455,19 @@ fn member_progress<M: Machine>(shard: &RaftGroup<M>) -> Result<MemberProgress, M
     Ok(MemberProgress::of(shard.0.node, &metrics))
 }
 
+/// As [`member_progress`], but a member with a broken link does not count as alive. It may answer
+/// heartbeats, and yet be unable to send entries as a leader.
+fn successor_progress<M: Machine>(shard: &RaftGroup<M>) -> Result<MemberProgress, MemberError> {
+    let mut progress = member_progress(shard)?;
+
+    for (node, address) in &progress.addresses {
+        if *node != progress.node && shard.0.transport.is_link_broken(address) {
+            progress.alive.remove(node);
+        }
+    }
+    Ok(progress)
+}
+
 impl<M: Machine> RaftGroup<M> {
     /// This leader, and the members that have answered its heartbeats recently. The set is empty if
     /// this node does not lead.
@@ -472,7 +485,7 @@ pub(super) fn is_sending_snapshot<M: Machine>(shard: &RaftGroup<M>, purged: u64)
 /// The default target of a leader transfer: the first successor that answers and does not decline.
 /// Sick ones come last. Returns `None` if there is none, or if this node does not lead.
 pub(super) async fn best_successor<M: Machine>(shard: &RaftGroup<M>) -> Option<u64> {
-    let progress = member_progress(shard).ok()?;
+    let progress = successor_progress(shard).ok()?;
     let mut successors = progress.successors();
     successors.sort_by_cached_key(|node| shard.0.health.of_peer(*node));
 
@@ -490,7 +503,7 @@ pub(super) fn check_caught_up<M: Machine>(
     shard: &RaftGroup<M>,
     node: u64,
 ) -> Result<(), MemberError> {
-    let progress = member_progress(shard)?;
+    let progress = successor_progress(shard)?;
     if !progress.voters.contains(&node) {
         return Err(MemberError::NotMember { node });
     }
