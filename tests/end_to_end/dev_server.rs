@@ -366,7 +366,7 @@ fn the_documented_file_is_applied_exported_and_seen_through_sqs() {
     assert_eq!(code, Some(0), "the same file creates the dead-letter queue: {diff}");
 
     // The old policy would not fit the new retention.
-    for (target, retention, age_s) in [("new", "4d", 172_800), ("newer", "1d", 3_600)] {
+    for (target, retention, age_s) in [("new", "4d", 43_200), ("newer", "6h", 3_600)] {
         let text = format!(
             "[queues.{target}]\n[queues.orders]\nretention = '{retention}'\n\
              dead-letter-queue = '{target}'\ndead-letter-count = 'seconds'\n\
