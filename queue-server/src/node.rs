@@ -16,6 +16,7 @@ use tercet_queue_core::QueueMachine;
 use tercet_queue_directory::DirectoryMachine;
 use tercet_replica::{RaftGroup, RaftNode, Replicas, Role, ShardStatus, StartError};
 use tercet_runtime::FairPool;
+use tokio::time::sleep;
 
 use crate::config::{Config, Protection};
 use crate::service::metrics::consumers::Consumers;
@@ -24,6 +25,9 @@ use crate::service::metrics::samples::QueueSamples;
 use crate::service::{ClusterKeys, DataKeys, NO_DATA_KEY, Quotas, take_teams_in_turn};
 use crate::sns::Notifier;
 use crate::tls_listeners::TlsListeners;
+
+/// How often a node checks whether its replica of the directory has halted.
+const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A node that does not respond, and that will be replaced automatically.
 #[derive(Clone, Copy)]
@@ -144,6 +148,23 @@ impl Node {
             let replica = self.shard(shard);
             replica.is_some_and(|it| it.with_machine(|machine| machine.has_id(id)) == Ok(true))
         });
+    }
+
+    /// Transfers this node's leaderships while its replica of the directory is halted. A leader
+    /// reads that replica for some calls, such as a publish, and would fail them for all nodes.
+    pub(crate) async fn step_down_without_directory(self: Arc<Self>) {
+        loop {
+            sleep(DIRECTORY_CHECK_INTERVAL).await;
+            let is_halted = self.directory().is_some_and(RaftGroup::is_halted);
+
+            for shard in self.shards() {
+                shard.decline_leadership(is_halted);
+                if is_halted && shard.is_leader() {
+                    // This fails while no other voter can take over, and is then tried again.
+                    let _ = self.replica.transfer_leader(shard.id(), None).await;
+                }
+            }
+        }
     }
 
     pub(crate) fn replica(&self) -> &RaftNode {

@@ -312,6 +312,13 @@ fn a_node_with_a_damaged_directory_is_not_ready_while_the_others_serve() {
     assert!(report.violations.is_empty(), "{report}");
 }
 
+/// The node leads the shard of a topic, and a publish reads the leader's directory.
+#[test]
+fn a_node_with_a_damaged_directory_hands_its_shards_over() {
+    let report = run_seed(8_673_024_001_964_186_624);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
 #[test]
 fn a_leader_with_damaged_rows_passes_its_calls_on_until_it_is_repaired() {
     for shard in [1, 2] {
