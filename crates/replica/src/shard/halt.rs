@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use super::errors::ShardError;
 use super::handle::RaftGroup;
+use super::membership::check_caught_up;
 use super::peer_queries::hello_members;
 use super::status::{MemberStatus, ShardControl as _};
 use crate::net::{ConnectionClass, Request, SnapshotRecipient, send_snapshot};
@@ -100,18 +101,20 @@ async fn transfer_halted_leadership<M: Machine>(shard: &RaftGroup<M>, halted: &H
     let index = halted.required_index();
     let is_damaged = matches!(halted.reason, HaltReason::Damaged(_));
     let max_feature_level = shard.0.state.metadata.level.supported();
-    let voters = shard.status().voters;
 
     let candidates =
         hello_members(shard).await.into_iter().filter_map(|(node, hello)| Some((hello?, node)));
     let candidates = candidates.filter(|(hello, node)| {
-        voters.contains(node)
-            // A damaged member declines the leadership, and would be no better than this one.
-            && !(is_damaged && hello.declines_leadership)
-            && (hello.applied >= index.0 || hello.max_feature_level > max_feature_level)
+        // A member that has halted for damage would be no better than this one.
+        let has_same_fault = is_damaged && hello.is_damaged && hello.declines_leadership;
+        let can_apply = hello.applied >= index.0 || hello.max_feature_level > max_feature_level;
+        can_apply && !has_same_fault && check_caught_up(shard, *node).is_ok()
     });
-    let best =
-        candidates.max_by_key(|(hello, node)| (hello.applied, hello.max_feature_level, *node));
+
+    // A member that declines comes last. It may have the only intact copy.
+    let best = candidates.max_by_key(|(hello, node)| {
+        (!hello.declines_leadership, hello.applied, hello.max_feature_level, *node)
+    });
 
     if let Some((_, node)) = best {
         tracing::warn!(

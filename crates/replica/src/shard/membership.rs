@@ -115,6 +115,12 @@ pub enum MemberError {
         /// Entries it lacks.
         behind: u64,
     },
+    /// No route to the node works, at least not for large packets.
+    #[error("the leader has no working link to node {node}; check that node and the network")]
+    BrokenLink {
+        /// The node.
+        node: u64,
+    },
     /// The node was a member before, and its old replica must not be used as a new one.
     #[error("node {node} has not yet deleted its old replica of the shard; try again")]
     StaleReplica {
@@ -455,19 +461,6 @@ fn member_progress<M: Machine>(shard: &RaftGroup<M>) -> Result<MemberProgress, M
     Ok(MemberProgress::of(shard.0.node, &metrics))
 }
 
-/// As [`member_progress`], but a member with a broken link does not count as alive. It may answer
-/// heartbeats, and yet be unable to send entries as a leader.
-fn successor_progress<M: Machine>(shard: &RaftGroup<M>) -> Result<MemberProgress, MemberError> {
-    let mut progress = member_progress(shard)?;
-
-    for (node, address) in &progress.addresses {
-        if *node != progress.node && shard.0.transport.is_link_broken(address) {
-            progress.alive.remove(node);
-        }
-    }
-    Ok(progress)
-}
-
 impl<M: Machine> RaftGroup<M> {
     /// This leader, and the members that have answered its heartbeats recently. The set is empty if
     /// this node does not lead.
@@ -485,12 +478,15 @@ pub(super) fn is_sending_snapshot<M: Machine>(shard: &RaftGroup<M>, purged: u64)
 /// The default target of a leader transfer: the first successor that answers and does not decline.
 /// Sick ones come last. Returns `None` if there is none, or if this node does not lead.
 pub(super) async fn best_successor<M: Machine>(shard: &RaftGroup<M>) -> Option<u64> {
-    let progress = successor_progress(shard).ok()?;
+    let progress = member_progress(shard).ok()?;
     let mut successors = progress.successors();
     successors.sort_by_cached_key(|node| shard.0.health.of_peer(*node));
 
     for node in successors {
         let address = progress.addresses.get(&node)?;
+        if shard.0.transport.is_link_broken(address) {
+            continue;
+        }
         if hello_at(shard, address).await.is_some_and(|hello| !hello.declines_leadership) {
             return Some(node);
         }
@@ -498,14 +494,22 @@ pub(super) async fn best_successor<M: Machine>(shard: &RaftGroup<M>) -> Option<u
     None
 }
 
-/// Fails unless this node leads, and `node` is a live voter that has caught up.
+/// Fails unless this node leads, and `node` is a live voter that has caught up and has a working
+/// link to this node.
 pub(super) fn check_caught_up<M: Machine>(
     shard: &RaftGroup<M>,
     node: u64,
 ) -> Result<(), MemberError> {
-    let progress = successor_progress(shard)?;
+    let progress = member_progress(shard)?;
     if !progress.voters.contains(&node) {
         return Err(MemberError::NotMember { node });
+    }
+
+    // Such a member may answer heartbeats, and yet be unable to send entries as a leader.
+    if let Some(address) = progress.addresses.get(&node)
+        && shard.0.transport.is_link_broken(address)
+    {
+        return Err(MemberError::BrokenLink { node });
     }
 
     let matched = progress.matched.get(&node).copied().unwrap_or(0);

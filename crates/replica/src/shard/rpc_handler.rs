@@ -379,6 +379,7 @@ impl<M: Machine> RpcHandler<M> {
                 || self.shard.0.log.state().cleared.is_some(),
             is_voter: membership.voter_ids().any(|voter| voter == node),
             declines_leadership: self.shard.0.leadership.declines_leadership()
+                || self.shard.is_halted()
                 || self.shard.is_damaged(),
             acknowledged: matched.and_then(|id| id.as_ref().map(|id| id.index)),
             max_feature_level: self.shard.0.state.metadata.level.supported(),

@@ -434,6 +434,7 @@ fn member_error(service: &QueueService, shard: ShardId, error: &MemberError) -> 
         }
         MemberError::InProgress
         | MemberError::Behind { .. }
+        | MemberError::BrokenLink { .. }
         | MemberError::NoMajority { .. }
         | MemberError::UnknownRelease { .. }
         | MemberError::StaleReplica { .. } => {

@@ -47,6 +47,7 @@ fn to_status(replica: &RaftNode, shard: ShardId, error: &MemberError) -> Status 
         }
         MemberError::InProgress
         | MemberError::Behind { .. }
+        | MemberError::BrokenLink { .. }
         | MemberError::NoMajority { .. }
         | MemberError::UnknownRelease { .. }
         | MemberError::StaleReplica { .. } => not_applied(&error.to_string(), Hint::default()),
