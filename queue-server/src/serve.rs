@@ -371,7 +371,7 @@ fn start_maintenance(service: &QueueService, config: &Config) {
         let probes = service.node().address_probes.clone();
         tercet_runtime::spawn(probes.run(config.public_addresses(), config.data.clone()));
         tercet_runtime::spawn(log_problems(service.clone()));
-        tercet_runtime::spawn(Arc::clone(service.node()).step_down_without_directory());
+        tercet_runtime::spawn(Arc::clone(service.node()).watch_directory());
         tercet_runtime::spawn(repair_tls_policies(service.clone()));
     }
 
