@@ -160,7 +160,7 @@ async fn the_retry_of_a_receive_does_not_return_its_excess_messages_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_receive_that_lacks_a_data_key_keeps_its_leases_only_for_a_retry() {
+async fn the_retry_of_a_receive_that_lacked_a_data_key_gets_no_message_without_a_lease() {
     let node = TestNode::start().await;
     node.create("q", QueueAttributes::default()).await;
     let locate = LocateRequest { queue: "q".to_owned(), ..Default::default() };
@@ -174,18 +174,18 @@ async fn a_receive_that_lacks_a_data_key_keeps_its_leases_only_for_a_retry() {
     let send = tercet_queue_core::Command::Send { queue, messages: vec![message] };
     shard.propose(tercet_machine::RequestId::NONE, &send).await.expect("it is applied");
 
-    for (request, visible) in [(None, 1), (Some(node.new_request_id("q").await), 0)] {
-        let receive = ReceiveRequest {
-            request,
-            queue: "q".to_owned(),
-            max_messages: 1,
-            lease_ms: Some(600_000),
-            wait_ms: Some(0),
-            ..Default::default()
-        };
-        assert!(node.service.call(&Caller::keyless("test", Origin::LOCAL), receive).await.is_err());
-        assert_eq!(shard.with_machine(|machine| machine.ready(queue)), Ok(Some(visible)));
-    }
+    let receive = ReceiveRequest {
+        request: Some(node.new_request_id("q").await),
+        queue: "q".to_owned(),
+        max_messages: 1,
+        lease_ms: Some(600_000),
+        wait_ms: Some(0),
+        ..Default::default()
+    };
+    let caller = Caller::keyless("test", Origin::LOCAL);
+    assert!(node.service.call(&caller, receive.clone()).await.is_err());
+    assert_eq!(shard.with_machine(|machine| machine.ready(queue)), Ok(Some(1)));
+    assert_eq!(node.run(receive).await.messages, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]

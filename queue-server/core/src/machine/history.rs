@@ -104,6 +104,12 @@ impl QueueMachine {
         QueueReader::new(queue, rows).delivered(deliveries)
     }
 
+    /// Whether the lease of a delivery has not ended.
+    #[must_use]
+    pub fn has_lease(&self, queue: QueueId, delivery: &LeasedMessage) -> bool {
+        self.queues.get(queue).is_some_and(|queue| queue.has_lease(delivery))
+    }
+
     /// The items of a tick that drop those of these messages whose bodies a recovery has lost.
     /// `rows` must be the stored rows, and not a view that hides bodies. Errors: the store failed.
     pub fn lost_bodies(

@@ -71,10 +71,15 @@ impl Queue {
             return false;
         }
 
-        self.leases.get(delivery.receipt).is_some_and(|lease| lease.seq == seq)
+        self.has_lease(delivery)
             || self.index.is_ready(seq)
             || self.is_parked(seq)
             || self.retained.contains(seq)
+    }
+
+    /// Whether the lease of a delivery has not ended.
+    pub(crate) fn has_lease(&self, delivery: &LeasedMessage) -> bool {
+        self.leases.get(delivery.receipt).is_some_and(|lease| lease.seq == delivery.seq)
     }
 
     /// Whether a receive with this idempotency key would return the messages of an earlier one.

@@ -59,55 +59,29 @@ pub(in crate::service) fn messages_per_reply(body_bytes: u64) -> u32 {
 /// Reads the leased messages of a receive. Those that do not fit into a reply, or whose data key
 /// this node lacks, are returned to the queue.
 ///
-/// Errors: always `Unknown`, because the messages are already leased. With a request id they then
-/// stay leased, because the retry delivers them.
+/// Errors: always `Unknown`, because the messages are already leased.
 pub(super) async fn read_messages(
-    leader: ShardLeader<'_>,
-    queue: QueueId,
-    deliveries: &[LeasedMessage],
-    has_request_id: bool,
-) -> ServiceResult<Vec<Message>> {
-    let (messages, read_count) = read_fitting(leader, queue, deliveries)?;
-
-    let (examined, excess) = deliveries.split_at(read_count);
-    if messages.len() < examined.len() {
-        Box::pin(drop_lost_messages(leader.shard, queue, examined)).await;
-    }
-
-    let is_kept_for_retry = has_request_id && messages.is_empty();
-    if !excess.is_empty() && !is_kept_for_retry {
-        let excess = excess.iter().map(|delivery| (delivery.receipt, delivery.id)).collect();
-        Box::pin(return_excess(leader.shard, queue, excess)).await;
-    }
-    check_data_key(messages, excess.len())
-}
-
-/// As [`read_messages`], for a retry that has got the deliveries of its first attempt. It returns
-/// nothing to the queue, because a second return would take back a second attempt.
-pub(super) fn read_messages_again(
-    leader: ShardLeader<'_>,
-    queue: QueueId,
-    deliveries: &[LeasedMessage],
-) -> ServiceResult<Vec<Message>> {
-    let (messages, read_count) = read_fitting(leader, queue, deliveries)?;
-    check_data_key(messages, deliveries.len() - read_count)
-}
-
-/// Reads as many messages as fit into a reply; see [`read_rows`].
-fn read_fitting(
     ShardLeader { service, shard }: ShardLeader<'_>,
     queue: QueueId,
     deliveries: &[LeasedMessage],
-) -> ServiceResult<(Vec<Message>, usize)> {
+) -> ServiceResult<Vec<Message>> {
     let keys = &service.node().data_keys;
-    read_after_change(shard.read_stale(|view| read_rows(view, keys, queue, deliveries)))
-}
+    let read = shard.read_stale(|view| read_rows(view, keys, queue, deliveries));
+    let (messages, read_count) = read_after_change(read)?;
 
-/// One message always fits into a reply. So if none was read and some are `unread`, a key is
-/// missing.
-fn check_data_key(messages: Vec<Message>, unread: usize) -> ServiceResult<Vec<Message>> {
-    if messages.is_empty() && unread > 0 {
-        return Err(ServiceError::unknown(NO_DATA_KEY));
+    let (examined, excess) = deliveries.split_at(read_count);
+    if messages.len() < examined.len() {
+        Box::pin(drop_lost_messages(shard, queue, examined)).await;
+    }
+
+    if !excess.is_empty() {
+        let excess = excess.iter().map(|delivery| (delivery.receipt, delivery.id)).collect();
+        Box::pin(return_excess(shard, queue, excess)).await;
+
+        // One message always fits into a reply, so a key is missing.
+        if messages.is_empty() {
+            return Err(ServiceError::unknown(NO_DATA_KEY));
+        }
     }
     Ok(messages)
 }

@@ -35,7 +35,7 @@ use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten
 use crate::service::leader::batching::{Results, at_leader_batched};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::delivery::{
-    ReplyBudget, Undelivered, messages_per_reply, read_messages, read_messages_again, return_excess,
+    ReplyBudget, Undelivered, messages_per_reply, read_messages, return_excess,
 };
 use crate::service::messages::notifications::{NotificationReader, wrap_in_notifications};
 use crate::service::messages::spans::record_receives;
@@ -86,7 +86,6 @@ pub(in crate::service) async fn receive_notifications_in(
     let queue = call.queue.clone();
     let (queue_id, request) = leader.resolve_ids(&queue, call.request).await?;
     let is_repeatable = request != RequestId::NONE || !call.idempotency_key.is_empty();
-    let is_retry = request != RequestId::NONE && leader.shard.cached_reply(request).is_some();
     let mut reply = receive_in(leader, call).await?;
 
     // If the wrapping fails or is cancelled, the messages return to the queue, unless a retry can
@@ -100,10 +99,7 @@ pub(in crate::service) async fn receive_notifications_in(
 
     let mut budget = ReplyBudget::default();
     let fitting = reply.messages.iter().take_while(|it| budget.try_reserve(*it)).count().max(1);
-    // Only the first attempt returns the excess. A second return would take back another attempt.
-    if is_retry {
-        reply.messages.truncate(fitting);
-    } else if fitting < reply.messages.len() {
+    if fitting < reply.messages.len() {
         let excess = reply.messages.drain(fitting..);
         let excess = excess.map(|it| (DeliveryNumber(it.delivery_number), MessageId(it.id)));
         return_excess(leader.shard, queue_id, excess.collect()).await;
@@ -353,11 +349,15 @@ impl Receive {
         let ShardLeader { service, shard } = leader;
         let Self { queue, request, count, until, .. } = *self;
 
-        // A retry with a request id gets the messages of its first attempt.
+        // A retry with a request id gets the messages of its first attempt that are still leased.
+        // The others have expired or were returned to the queue, and any consumer may get them.
         if request != RequestId::NONE
-            && let Some(Reply::Received { deliveries, .. }) = shard.cached_reply(request)
+            && let Some(Reply::Received { mut deliveries, .. }) = shard.cached_reply(request)
         {
-            return read_messages_again(leader, queue, &deliveries);
+            let leased =
+                shard.with_machine(|machine| deliveries.retain(|it| machine.has_lease(queue, it)));
+            leased.map_err(|error| ServiceError::from(error).after_change())?;
+            return Box::pin(read_messages(leader, queue, &deliveries)).await;
         }
 
         let mut is_repeat = std::mem::take(&mut self.is_repeat);
@@ -655,8 +655,7 @@ async fn deliver(
     let ShardLeader { service, shard } = leader;
     let node = service.node();
 
-    let has_request_id = calls[0].request.is_some_and(|request| request.session != 0);
-    let messages = read_messages(leader, queue, &leases.deliveries, has_request_id).await?;
+    let messages = read_messages(leader, queue, &leases.deliveries).await?;
     record_receives(node.replica(), &calls[0].queue, &messages, leases.commit, leases.began);
     service.taps().record(shard.id(), queue, &messages);
 
