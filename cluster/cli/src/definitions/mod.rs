@@ -130,7 +130,10 @@ async fn find_losses(
             }
             Change::Queue(name, Transition { before: Some(before), after: Some(after) }) => {
                 let preview = queue_preview(name, before, after, &changed);
-                changed.insert(name);
+                // The metadata has the policy that says whose dead letters a queue takes.
+                if before.metadata != after.metadata {
+                    changed.insert(name);
+                }
 
                 match losses::of_queue_change(client, preview).await {
                     // A plan is often made with a key pair that may only read.
@@ -411,7 +414,7 @@ async fn make_changes(client: &Client, changes: &[Change]) -> Result<(), Error> 
     Ok(())
 }
 
-/// The dry run of a queue's change, which follows those of the `changed` queues.
+/// The dry run of a queue's change. The `changed` queues are created or get new metadata before it.
 fn queue_preview(
     name: &str,
     before: &QueueDefinition,

@@ -365,14 +365,16 @@ pub(in crate::service) async fn set_queue_in(
     let metadata = call.attributes.iter().flat_map(|attributes| &attributes.metadata);
     let denied = denied_by(service, NameKind::Queue, metadata)?;
 
-    let mut changes = attribute_changes(call.attributes.as_ref(), author.creator())?;
-    if !call.assume_dead_letter_queue {
-        resolve_dead_letter_queue(service, &call.queue, &mut changes).await?;
-    } else if call.dry_run {
-        assume_dead_letter_queue(shard.id(), &call.queue, &mut changes);
-    } else {
+    if call.assume_dead_letter_queue && !call.dry_run {
         let reason = "assume_dead_letter_queue needs dry_run";
         return Err(ServiceRefusal::FieldUnusable.because(reason));
+    }
+
+    let mut changes = attribute_changes(call.attributes.as_ref(), author.creator())?;
+    if call.assume_dead_letter_queue {
+        assume_dead_letter_queue(shard.id(), &call.queue, &mut changes);
+    } else {
+        resolve_dead_letter_queue(service, &call.queue, &mut changes).await?;
     }
 
     changes.metadata.extend(call.remove_metadata.into_iter().map(|key| (key, None)));
