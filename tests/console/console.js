@@ -5,10 +5,12 @@
 import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 
+import { TIMEOUT_MS } from "../web/browser.js";
 import {
   DESKTOP,
   PHONE,
   address,
+  browser,
   check,
   closeDialog,
   dialog,
@@ -290,6 +292,23 @@ async function signsInAndOut() {
   await page.reload();
 }
 
+/** On a busy machine, the first paint can come long after the page has been rendered. */
+async function followsALinkBeforeTheFirstPaint() {
+  const tab = await browser.newPage();
+  await tab.addInitScript(() => {
+    const observer = new MutationObserver(() => {
+      if (!document.querySelector("main")) return;
+      observer.disconnect();
+      location.hash = "#/quotas";
+    });
+    observer.observe(document, { childList: true, subtree: true });
+    window.requestAnimationFrame = () => 0;
+  });
+  await tab.goto(`http://${address}/console`);
+  await tab.getByRole("heading", { name: "Quotas", level: 1 }).waitFor({ timeout: TIMEOUT_MS });
+  await tab.close();
+}
+
 async function deletesAQueue() {
   await open("queue", "dead");
   await expectHeading("dead");
@@ -373,6 +392,7 @@ await runSteps([
   managesKeys,
   showsQuotas,
   signsInAndOut,
+  followsALinkBeforeTheFirstPaint,
   deletesAQueue,
   comparesTheReplicas,
   showsFailedNodes,

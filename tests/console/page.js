@@ -28,7 +28,7 @@ export async function tercet(...args) {
 
 export const address = JSON.parse(readFileSync(join(clusterDir, "cluster.json"), "utf8")).queue[0]
   .http;
-const browser = await launchBrowser();
+export const browser = await launchBrowser();
 export const page = await browser.newPage({ viewport: DESKTOP, reducedMotion: "reduce" });
 page.setDefaultTimeout(TIMEOUT_MS);
 const errors = collectErrors(page);
