@@ -32,7 +32,7 @@ fn node_names(cluster: &LocalCluster) -> Vec<String> {
 }
 
 /// The name of each node, and the number of shards that it leads.
-fn leader_counts(cluster: &LocalCluster) -> Vec<(String, usize)> {
+pub(crate) fn leader_counts(cluster: &LocalCluster) -> Vec<(String, usize)> {
     let status = cluster.run_json(&["cluster", "status"]);
     let nodes = status["nodes"].as_array().expect("list of nodes");
     let count = |node: &serde_json::Value| {

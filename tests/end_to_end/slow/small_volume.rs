@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use rustix::fs::FallocateFlags;
 use tercet_client::{Client, Error, NewMessage, QueueAttributes, Receive, Release};
 use tercet_tests::local::{LocalCluster, output_text};
 use tercet_tests::single_node::SingleNode;
@@ -10,6 +11,7 @@ use tercet_wait::{Wait, lazy};
 
 use super::chaos_scripts::Volumes;
 use super::storage::{create_fan_out, publish};
+use crate::operations::leader_counts;
 use crate::topics::receive_at_least;
 
 const VOLUME_MIB: u32 = 512;
@@ -192,4 +194,27 @@ async fn a_node_whose_disk_is_half_full_catches_up() {
     cluster.run_ok(&["shard", "transfer-leader", "1", "--to", "3"]);
     let messages = receive_at_least(&client, "kept", BATCHES * MESSAGES_PER_CALL).await;
     assert!(messages.iter().all(|message| message.body == [7; BODY_BYTES][..]));
+}
+
+#[test]
+fn a_rebalance_moves_no_leader_to_a_node_whose_disk_is_nearly_full() {
+    let cluster = LocalCluster::start();
+    let Some(_volumes) = Volumes::mount(&cluster, "2") else { return };
+    cluster.wait_until_healthy();
+    for shard in ["0", "1", "2"] {
+        cluster.run_ok(&["shard", "transfer-leader", shard, "--to", "1"]);
+    }
+
+    let folder = cluster.path().join("2");
+    let space = rustix::fs::statvfs(&folder).expect("read the free space");
+    let ballast = std::fs::File::create(folder.join("ballast")).expect("create a file");
+    let ballast_bytes = space.f_bavail * space.f_frsize - (16 << 20);
+    rustix::fs::fallocate(ballast, FallocateFlags::empty(), 0, ballast_bytes).expect("fill it");
+    Wait::up_to(TIMEOUT).until_blocking("the disk is reported", || {
+        output_text(&cluster.run(&["cluster", "status"])).contains("nearly full")
+    });
+
+    cluster.run_ok(&["shard", "rebalance"]);
+    let leaders = leader_counts(&cluster);
+    assert_eq!(leaders.iter().map(|(_, count)| *count).collect::<Vec<_>>(), [2, 0, 1]);
 }
