@@ -4,17 +4,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use tercet_proto::admin::v1::RecoverShardRequest;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{NameKind, Refusal};
+use tercet_queue_directory::{DirectoryCommand, Grant};
+use tercet_wait::Wait;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::test_node::TestNode;
-use super::{Caller, ServiceOperation, ServiceRefusal};
+use super::{Caller, KeyRing, ServiceOperation, ServiceRefusal, pair};
 use crate::service;
 use crate::service::Origin;
 use crate::service::cluster::nodes::status;
 use crate::service::leader::forwarding::in_shard;
+
+/// A policy that denies all calls without TLS.
+const TLS_POLICY: &str = r#"{"Statement": {"Effect": "Deny", "Principal": "*", "Action": "*",
+    "Condition": {"Bool": {"aws:SecureTransport": "false"}}}}"#;
 
 impl TestNode {
     async fn run<O: ServiceOperation>(&self, operation: O) -> O::Reply {
@@ -33,6 +40,22 @@ impl TestNode {
         let shard = self.run(locate).await.shard;
         let session = self.run(OpenSessionRequest { shard }).await.session;
         RequestId { session, sequence: 1, shard, ..Default::default() }
+    }
+
+    /// Writes a demand for TLS into the directory, whatever the policy says.
+    async fn list_tls_demand(&self, kind: NameKind, name: &str, permissions: u8) {
+        let command = DirectoryCommand::RequireTls { kind, name: name.to_owned(), permissions };
+        self.service.router().propose(command).await.expect("the directory has a leader");
+    }
+
+    /// Recovers the directory from this node, and waits until it takes commands again.
+    async fn recover_directory(&self) {
+        self.run(RecoverShardRequest { shard: 0, ..Default::default() }).await;
+
+        let wait = Wait::up_to(Duration::from_secs(30));
+        while let Err(error) = self.service.router().propose(DirectoryCommand::Tick).await {
+            wait.sleep(error).await;
+        }
     }
 }
 
@@ -701,10 +724,8 @@ async fn a_new_request_id_of_the_old_shard_is_refused_after_the_queue_has_migrat
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_that_reaches_the_old_shard_of_a_queue_keeps_its_demand_for_tls() {
-    const POLICY: &str = r#"{"Statement": {"Effect": "Deny", "Principal": "*", "Action": "sqs:*",
-        "Condition": {"Bool": {"aws:SecureTransport": "false"}}}}"#;
     let node = TestNode::start_with_shards(2).await;
-    let metadata = [("sqs:Policy".to_owned(), POLICY.to_owned())].into();
+    let metadata = [("sqs:Policy".to_owned(), TLS_POLICY.to_owned())].into();
     node.create("q", QueueAttributes { metadata, ..Default::default() }).await;
     let directory = node.service.router().directory().expect("the node has started");
     let needs_tls = || directory.with_machine(|it| it.needs_tls(NameKind::Queue, "q"));
@@ -747,25 +768,20 @@ async fn a_change_that_reaches_the_old_shard_of_a_queue_keeps_its_demand_for_tls
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_demand_for_tls_that_the_directory_has_lost_is_restored() {
-    const POLICY: &str = r#"{"Statement": {"Effect": "Deny", "Principal": "*", "Action": "*",
-        "Condition": {"Bool": {"aws:SecureTransport": "false"}}}}"#;
     let node = TestNode::start_with_maintenance().await;
-    let metadata = [("sqs:Policy".to_owned(), POLICY.to_owned())].into();
+    let metadata = [("sqs:Policy".to_owned(), TLS_POLICY.to_owned())].into();
     node.create("q", QueueAttributes { metadata, ..Default::default() }).await;
-    let metadata = [("sns:Policy".to_owned(), POLICY.to_owned())].into();
+    let metadata = [("sns:Policy".to_owned(), TLS_POLICY.to_owned())].into();
     let attributes = Some(TopicAttributes { metadata, ..Default::default() });
     node.run(CreateTopicRequest { topic: "t".to_owned(), attributes, ..Default::default() }).await;
 
     // A recovered directory learns the names again without their denials.
     let names = [(NameKind::Queue, "q"), (NameKind::Topic, "t")];
     for (kind, name) in names {
-        let name = name.to_owned();
-        let forget =
-            tercet_queue_directory::DirectoryCommand::RequireTls { kind, name, permissions: 0 };
-        node.service.router().propose(forget).await.expect("the directory has a leader");
+        node.list_tls_demand(kind, name, 0).await;
     }
 
-    let demanded = service::Denials::of(POLICY).without_tls;
+    let demanded = service::Denials::of(TLS_POLICY).without_tls;
     assert_ne!(demanded, 0);
     let directory = node.service.router().directory().expect("the node has started");
     let restored = async {
@@ -776,6 +792,42 @@ async fn a_demand_for_tls_that_the_directory_has_lost_is_restored() {
         }
     };
     timeout(Duration::from_secs(30), restored).await.expect("the directory demands TLS again");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_calls_after_a_recovery_of_the_directory_obey_the_stored_policies() {
+    let node = TestNode::start().await;
+    let metadata = [("sqs:Policy".to_owned(), TLS_POLICY.to_owned())].into();
+    node.create("closed", QueueAttributes { metadata, ..Default::default() }).await;
+    node.create("open", QueueAttributes::default()).await;
+    let metadata = [("sns:Policy".to_owned(), TLS_POLICY.to_owned())].into();
+    let attributes = Some(TopicAttributes { metadata, ..Default::default() });
+    node.run(CreateTopicRequest { topic: "t".to_owned(), attributes, ..Default::default() }).await;
+
+    // The survivor has missed that two demands were added, and that one was removed.
+    node.list_tls_demand(NameKind::Queue, "closed", 0).await;
+    node.list_tls_demand(NameKind::Topic, "t", 0).await;
+    node.list_tls_demand(NameKind::Queue, "open", u8::MAX).await;
+    node.recover_directory().await;
+
+    let keys = Arc::new(KeyRing::of(vec![pair("AKIDx", "secret", vec![Grant::everything()])]));
+    let plain = Origin { has_tls: false, ..Origin::LOCAL };
+    let caller = keys.authenticate(plain, "AKIDx", |_| true).expect("the key pair exists");
+    let messages = vec![NewMessage { body: "body".into(), ..Default::default() }];
+    for (queue, is_denied) in [("closed", true), ("open", false)] {
+        let send = SendRequest {
+            queue: queue.to_owned(),
+            messages: messages.clone(),
+            ..Default::default()
+        };
+        let error = node.service.call(&caller, send).await.err();
+        let denial = error.as_ref().map(|error| error.is(ServiceRefusal::PermissionDenied));
+        assert_eq!(denial, is_denied.then_some(true), "{queue}: {error:?}");
+    }
+
+    let publish = PublishRequest { topic: "t".to_owned(), ..Default::default() };
+    let error = node.service.call(&caller, publish).await.expect_err("the topic demands TLS");
+    assert!(error.is(ServiceRefusal::PermissionDenied), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
