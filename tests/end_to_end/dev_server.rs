@@ -381,6 +381,64 @@ fn the_documented_file_is_applied_exported_and_seen_through_sqs() {
     assert!(output_text(&failed).contains("cannot create queue q") && !failed.status.success());
 }
 
+#[test]
+fn a_file_with_a_value_that_the_server_refuses_fails_its_dry_run_and_changes_nothing() {
+    let server = DevServer::start(&[]);
+    let directory = temp_dir();
+    let file = directory.path().join("queues.toml");
+    let apply = |text: &str, flags: &[&str]| {
+        std::fs::write(&file, text).expect("write the file");
+        let path = file.to_str().expect("the path is UTF-8");
+        let output = server.run(&[&["apply", "-f", path], flags].concat());
+        (output.status.code(), output_text(&output))
+    };
+    let existing = "[queues.old]\n\n[topics.old]\n";
+    assert_eq!(apply(existing, &[]).0, Some(0));
+
+    let large = "x".repeat(2_000);
+    let too_large = format!(
+        "queues.q = {{ max-message-bytes = 1024, schedules.s = {{ cron = '* * * * *', body = '{large}' }} }}"
+    );
+    // The text of the file, and the subject of the error.
+    for (text, subject) in [
+        ("queues.q.retention = '30d'", "queue q"),
+        ("queues.'no name' = {}", "queue no name"),
+        ("queues.q = { dead-letter-queue = 'q', dead-letter-after = 1 }", "queue q"),
+        ("queues.q.schedules.s = { cron = 'often', body = 'b' }", "schedule s of queue q"),
+        ("queues.old.schedules.s = { cron = '0 0 31 2 *', body = 'b' }", "schedule s of queue old"),
+        (too_large.as_str(), "schedule s of queue q"),
+        ("topics.t.retention = '1s'", "topic t"),
+        ("topics.old.retention = '1s'", "topic old"),
+        ("topics.t.subscriptions.s.url = 'ftp://localhost'", "subscription s of topic t"),
+        (
+            "topics.old.subscriptions.s = { queue = 'old', filter-policy = { type = 1 } }",
+            "subscription s of topic old",
+        ),
+        ("topics.'t.fifo'.subscriptions.s.url = 'http://localhost'", "subscription s of topic t"),
+    ] {
+        let text = format!("queues.first = {{}}\n{text}");
+        for flags in [&["--dry-run"][..], &[]] {
+            let (code, output) = apply(&text, flags);
+            assert_eq!(code, Some(3), "{text} {flags:?}: {output}");
+            assert!(output.contains(&format!("error: {subject}")), "{text} {flags:?}: {output}");
+        }
+    }
+    assert_eq!(output_text(&server.run(&["export"])), existing);
+
+    // The policy of a dead-letter queue is checked in advance, unless the file changes it.
+    let refusing =
+        r#"queues.old.metadata.'sqs:RedriveAllowPolicy' = '{"redrivePermission":"denyAll"}'"#;
+    assert_eq!(apply(&format!("queues.q = {{}}\n{refusing}"), &[]).0, Some(0));
+    let source = "queues.q = { dead-letter-queue = 'old', dead-letter-after = 1 }";
+    let (code, output) = apply(&format!("queues.old.retention = '1d'\n{source}"), &[]);
+    assert_eq!(code, Some(3), "{output}");
+    assert!(!output_text(&server.run(&["export"])).contains("retention"), "{output}");
+
+    let allowing = refusing.replace("denyAll", "allowAll");
+    let (code, output) = apply(&format!("{allowing}\n{source}"), &[]);
+    assert_eq!(code, Some(0), "{output}");
+}
+
 #[cfg(feature = "slow")]
 #[test]
 fn the_sqs_endpoint_of_a_local_cluster_survives_each_node_and_ends_with_the_cluster() {
