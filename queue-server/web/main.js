@@ -96,7 +96,8 @@ function ThemeSelect() {
 function Console() {
   const [hash, setHash] = useState(location.hash);
   const main = useRef(/** @type {HTMLElement | null} */ (null));
-  useEffect(() => {
+  // A plain effect waits for the first paint, and would miss a link that is followed before it.
+  useLayoutEffect(() => {
     const showPage = () => {
       setHash(location.hash);
       // Keyboard users continue at the top of the new page.

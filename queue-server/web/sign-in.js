@@ -1,6 +1,6 @@
 // The page that asks for a key pair or offers single sign-on, and the header's part that shows the caller.
 
-import { html, useEffect, useState } from "./vendor/preact.js";
+import { html, useEffect, useLayoutEffect, useState } from "./vendor/preact.js";
 import { get, signIn, signOut } from "./api.js";
 import { Card, ErrorNote, PageHeader } from "./components.js";
 import { Field, formValues } from "./forms.js";
@@ -36,7 +36,8 @@ function SingleSignOn({ onSignedIn, onError }) {
 export function SignInPage({ reason, onSignedIn }) {
   /** @typedef {{isBusy?: boolean, error?: string}} SignInState */
   const [{ isBusy, error }, setState] = useState(/** @type {SignInState} */ ({ error: reason }));
-  useEffect(() => {
+  // A plain effect could take the focus from a field in which somebody already types.
+  useLayoutEffect(() => {
     document.title = "Sign in · Tercet console";
     document.querySelector("input")?.focus();
   }, []);
