@@ -5,11 +5,11 @@
 //! its kind, and some of the other shards. A standby is a node that has no other shard. A drained
 //! node leads no shard.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tercet_admin::placement::{DIRECTORY, Placement, ReplicaMove};
-use tercet_proto::admin::v1::{DrainRequest, Role};
+use tercet_proto::admin::v1::DrainRequest;
 use tercet_proto::rpc;
 use tokio::time::{Instant, sleep};
 
@@ -376,12 +376,29 @@ pub(super) async fn rebalance(
     Ok(true)
 }
 
-/// Spreads the leaders over the nodes. Returns the number of transfers.
+/// Spreads the leaders over the nodes. Returns the number of transfers. If one fails, it makes
+/// those between other nodes, and then fails.
 async fn spread_leaders(members: &Members<'_>) -> Result<usize, Error> {
     let transfers = plan::leader_transfers(&members.statuses().await);
+
+    let mut failures = BTreeMap::new();
     for plan::LeaderTransfer { shard, from, to } in &transfers {
-        members.transfer_leader(*shard, Some(to)).await?;
-        note(&format!("shard {shard}: leader moved from node {from} to node {to}"));
+        // Each further attempt between these two nodes would wait for its whole timeout too.
+        if failures.contains_key(&(from, to)) {
+            continue;
+        }
+
+        match members.transfer_leader(*shard, Some(to)).await {
+            Ok(_) => note(&format!("shard {shard}: leader moved from node {from} to node {to}")),
+            Err(error) => {
+                failures.insert((from, to), error.to_string());
+            }
+        }
+    }
+
+    if !failures.is_empty() {
+        let reasons: Vec<String> = failures.into_values().collect();
+        return Err(Error::Other(format!("not all leaders have moved: {}", reasons.join("; "))));
     }
     Ok(transfers.len())
 }
@@ -469,10 +486,10 @@ pub(super) async fn drain(options: &CommonOptions, node: &str) -> Result<bool, E
 
     set_drained(&members, node, true).await?;
 
+    // A drained node chooses the successors itself, because it knows which of its links work.
     let until = Instant::now() + CHANGE_TIMEOUT;
     loop {
-        let views = members.statuses().await;
-        let Some(shards) = led_by(&views, node) else {
+        let Some(shards) = led_by(&members.statuses().await, node) else {
             return Err(Error::Other(format!(
                 "node {node} is marked as drained, but no longer responds, so it may still lead \
                  shards; see: tercet cluster status"
@@ -483,25 +500,13 @@ pub(super) async fn drain(options: &CommonOptions, node: &str) -> Result<bool, E
             return Ok(true);
         }
         if Instant::now() > until {
-            return Err(Error::Other(format!("node {node} still leads shards {shards:?}")));
-        }
-
-        for shard in shards {
-            // The drained node has tried each transfer only once, so this command repeats it.
-            let successor = views.iter().find(|view| view.node != node && can_lead(view, shard));
-            if let Some(view) = successor {
-                members.transfer_leader(shard, Some(&view.node)).await?;
-            }
+            return Err(Error::Other(format!(
+                "node {node} is marked as drained, but still leads shards {shards:?} until another \
+                 node can take them; see: tercet cluster status"
+            )));
         }
         sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Whether a node is up, is not drained, and follows the leader of `shard`.
-fn can_lead(view: &NodeView, shard: u32) -> bool {
-    let Ok(status) = &view.reply else { return false };
-    !status.drained
-        && plan::replica(status, shard).is_some_and(|replica| replica.role() == Role::Follower)
 }
 
 #[cfg(test)]

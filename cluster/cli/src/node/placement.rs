@@ -192,7 +192,7 @@ async fn change_directory_voters(
         }
         if let Some(node) = &remove {
             if members.shard_members(shard).await?.leader == *node {
-                members.transfer_leader(shard, add.as_deref()).await?;
+                members.transfer_leader(shard, None).await?;
             }
             members.change(shard, ShardChange::Remove { node, keep_as_learner: true }).await?;
         }
