@@ -59,6 +59,10 @@ struct NameRow {
     /// See [`DirectoryCommand::RequireTls`].
     #[bilrost(tag(6), encoding(varint))]
     needs_tls: u8,
+    /// After a recovery or a restore, `needs_tls` may differ from the policy in the shard, until
+    /// that shard has written it again.
+    #[bilrost(7)]
+    is_tls_unconfirmed: bool,
 }
 
 impl Tagged for NameRow {}
@@ -180,10 +184,22 @@ impl DirectoryMachine {
         self.locations.of(kind).get(name).copied()
     }
 
-    /// The permissions on a name that only calls with TLS may use, as a bit set.
+    /// The permissions on a name that only calls with TLS may use, as a bit set. Returns `None` if
+    /// the directory does not know them: it lacks the name, or has been recovered since it got them.
     #[must_use]
-    pub fn needs_tls(&self, kind: NameKind, name: &str) -> u8 {
-        self.name(kind, name).map_or(0, |row| row.needs_tls)
+    pub fn needs_tls(&self, kind: NameKind, name: &str) -> Option<u8> {
+        let row = self.name(kind, name)?;
+        if row.is_tls_unconfirmed { None } else { Some(row.needs_tls) }
+    }
+
+    /// The names in `shard` for which [`Self::needs_tls`] is unknown.
+    pub fn names_with_unconfirmed_tls(
+        &self,
+        shard: ShardId,
+    ) -> impl Iterator<Item = (NameKind, &str)> {
+        let rows = self.locations.iter();
+        rows.filter(move |(_, row)| row.is_tls_unconfirmed && row.location.shard == shard)
+            .map(|(name, _)| name)
     }
 
     /// The names in `shard` that are expected to have a queue or topic, in order.
@@ -331,6 +347,7 @@ impl DirectoryMachine {
                     check_at,
                     unused_until,
                     needs_tls: 0,
+                    is_tls_unconfirmed: false,
                 }
             }
         };
@@ -441,12 +458,8 @@ impl DirectoryMachine {
     /// After the time was set back, caps the deadlines that were computed from the wrong time.
     fn set_checks_back(&mut self, now: TimestampMs, rows: &mut Rows) {
         let latest = now.plus(2 * NAME_CHECK_DELAY_MS);
-        let misdated = self
-            .locations
-            .iter()
-            .filter(|(_, row)| row.check_at > Some(latest) || row.unused_until > latest);
-        let misdated: Vec<_> =
-            misdated.map(|((kind, name), row)| (kind, name.to_owned(), *row)).collect();
+        let misdated =
+            self.names_where(|row| row.check_at > Some(latest) || row.unused_until > latest);
 
         for (kind, name, row) in misdated {
             let check_at = row.check_at.map(|time| time.min(latest));
@@ -509,6 +522,7 @@ impl DirectoryMachine {
                 check_at: Some(now.plus(NAME_CHECK_DELAY_MS)),
                 unused_until: TimestampMs(0),
                 needs_tls: 0,
+                is_tls_unconfirmed: true,
             };
             return self.put_name(kind, name, row, rows);
         };
@@ -517,7 +531,7 @@ impl DirectoryMachine {
             return;
         }
         let (shard, other) = if row.location.revision < asked {
-            self.put_name(kind, name, NameRow { location, ..row }, rows);
+            self.put_name(kind, name, NameRow { location, is_tls_unconfirmed: true, ..row }, rows);
             (location.shard, row.location.shard)
         } else {
             (row.location.shard, location.shard)
@@ -531,12 +545,16 @@ impl DirectoryMachine {
 
     /// Asks a recovered shard about each of its names.
     fn check_shard(&mut self, now: TimestampMs, shard: ShardId, rows: &mut Rows) {
-        let names = self.locations.iter().filter(|(_, row)| row.location.shard == shard);
-        let names: Vec<_> = names.map(|((kind, name), _)| (kind, name.to_owned())).collect();
-
-        for (kind, name) in names {
-            self.check_later(now, kind, &name, rows);
+        let check_at = Some(now.plus(NAME_CHECK_DELAY_MS));
+        for (kind, name, row) in self.names_where(|row| row.location.shard == shard) {
+            self.put_name(kind, &name, NameRow { check_at, is_tls_unconfirmed: true, ..row }, rows);
         }
+    }
+
+    /// Copies of the rows that match, so that the caller can change them.
+    fn names_where(&self, matches: impl Fn(&NameRow) -> bool) -> Vec<(NameKind, String, NameRow)> {
+        let found = self.locations.iter().filter(|(_, row)| matches(row));
+        found.map(|((kind, name), row)| (kind, name.to_owned(), *row)).collect()
     }
 
     fn free(&mut self, kind: NameKind, name: &str, row: NameRow, rows: &mut Rows) {
@@ -617,7 +635,8 @@ impl Machine for DirectoryMachine {
             }
             DirectoryCommand::RequireTls { kind, name, permissions } => {
                 if let Some(row) = self.name(kind, &name) {
-                    self.put_name(kind, &name, NameRow { needs_tls: permissions, ..row }, rows);
+                    let row = NameRow { needs_tls: permissions, is_tls_unconfirmed: false, ..row };
+                    self.put_name(kind, &name, row, rows);
                 }
                 DirectoryReply::Done(Ok(()))
             }
@@ -643,6 +662,10 @@ impl Machine for DirectoryMachine {
     }
 
     fn continue_from_copy(&mut self, context: &Context, resumption: Resumption, rows: &mut Rows) {
+        for (kind, name, row) in self.names_where(|row| !row.is_tls_unconfirmed) {
+            self.put_name(kind, &name, NameRow { is_tls_unconfirmed: true, ..row }, rows);
+        }
+
         if !resumption.is_behind {
             return;
         }

@@ -730,7 +730,7 @@ async fn a_change_that_reaches_the_old_shard_of_a_queue_keeps_its_demand_for_tls
     let directory = node.service.router().directory().expect("the node has started");
     let needs_tls = || directory.with_machine(|it| it.needs_tls(NameKind::Queue, "q"));
     let demanded = needs_tls();
-    assert_ne!(demanded, Ok(0));
+    assert_eq!(demanded, Ok(Some(service::Denials::of(TLS_POLICY).without_tls)));
 
     let request = node.new_request_id("q").await;
     let applied = SetQueueAttributesRequest {
@@ -763,7 +763,7 @@ async fn a_change_that_reaches_the_old_shard_of_a_queue_keeps_its_demand_for_tls
     assert_eq!(needs_tls(), demanded, "after a retry");
 
     node.run(DeleteQueueRequest { request: None, queue: "q".to_owned() }).await;
-    assert_eq!(needs_tls(), Ok(0), "after the deletion");
+    assert_eq!(needs_tls(), Ok(Some(0)), "after the deletion");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -774,24 +774,25 @@ async fn a_demand_for_tls_that_the_directory_has_lost_is_restored() {
     let metadata = [("sns:Policy".to_owned(), TLS_POLICY.to_owned())].into();
     let attributes = Some(TopicAttributes { metadata, ..Default::default() });
     node.run(CreateTopicRequest { topic: "t".to_owned(), attributes, ..Default::default() }).await;
-
-    // A recovered directory learns the names again without their denials.
-    let names = [(NameKind::Queue, "q"), (NameKind::Topic, "t")];
-    for (kind, name) in names {
-        node.list_tls_demand(kind, name, 0).await;
-    }
+    node.create("open", QueueAttributes::default()).await;
 
     let demanded = service::Denials::of(TLS_POLICY).without_tls;
-    assert_ne!(demanded, 0);
     let directory = node.service.router().directory().expect("the node has started");
-    let restored = async {
-        for (kind, name) in names {
-            while directory.with_machine(|it| it.needs_tls(kind, name)) != Ok(demanded) {
-                sleep(Duration::from_millis(10)).await;
-            }
-        }
+    let listed = |kind, name| directory.with_machine(|it| it.needs_tls(kind, name));
+    let is_restored = async || {
+        listed(NameKind::Queue, "q") == Ok(Some(demanded))
+            && listed(NameKind::Topic, "t") == Ok(Some(demanded))
+            && listed(NameKind::Queue, "open") == Ok(Some(0))
     };
-    timeout(Duration::from_secs(30), restored).await.expect("the directory demands TLS again");
+
+    // The write of a deposed leader can arrive late.
+    node.list_tls_demand(NameKind::Queue, "q", 0).await;
+    node.list_tls_demand(NameKind::Topic, "t", 0).await;
+    Wait::up_to(Duration::from_secs(30)).until("the demands are back", is_restored).await;
+
+    node.list_tls_demand(NameKind::Queue, "open", demanded).await;
+    node.recover_directory().await;
+    Wait::up_to(Duration::from_secs(30)).until("the demands are confirmed", is_restored).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -78,7 +78,7 @@ macro_rules! action {
             let mut params: $type = $params.decode()?;
             let url = params.queue_url.take();
             let queue = $call.queue_name(url.as_deref())?;
-            $call.authorize($permission, queue)?;
+            $call.authorize($permission, queue).await?;
 
             if $call.earlier_resets > 0 {
                 $call.service.restore_after_reset(queue).await?;
@@ -224,12 +224,12 @@ impl SqsCall<'_> {
     }
 
     /// Checks that the caller has `permission` on the queue or topic `name`.
-    pub(super) fn authorize(&self, permission: Permission, name: &str) -> SqsResult<()> {
+    pub(super) async fn authorize(&self, permission: Permission, name: &str) -> SqsResult<()> {
         self.authorize_grant(permission, name)?;
 
         let kind =
             if self.protocol == SqsProtocol::Sns { NameKind::Topic } else { NameKind::Queue };
-        Ok(self.service.check_transport(self.caller, self.action, kind, permission, name)?)
+        Ok(self.service.check_transport(self.caller, self.action, kind, permission, name).await?)
     }
 
     /// As [`Self::authorize`], for a queue that this call only names as a target.

@@ -144,7 +144,7 @@ impl SqsCall<'_> {
         let Some(queue) = queue_in_arn(arn) else {
             return Err(SqsError::invalid_value(parameter, arn, "It is not the ARN of a queue."));
         };
-        self.authorize(permission, queue)?;
+        self.authorize(permission, queue).await?;
 
         self.read_attributes(queue)
             .await

@@ -71,7 +71,7 @@ impl SqsCall<'_> {
 
         // The permission to read is enough to repeat the creation of an existing queue. For a new
         // queue, the service checks further permissions.
-        self.authorize(Permission::Read, queue)?;
+        self.authorize(Permission::Read, queue).await?;
 
         let defaults = QueueAttributes::default();
         let change = self.parse_change(queue, &given, &defaults).await?;
@@ -109,7 +109,7 @@ impl SqsCall<'_> {
             return Err(SqsError::no_queue());
         }
 
-        self.authorize(Permission::Read, queue)?;
+        self.authorize(Permission::Read, queue).await?;
         self.read_attributes(queue).await?;
         Ok(json!({"QueueUrl": self.queue_url(queue)}))
     }

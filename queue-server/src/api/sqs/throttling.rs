@@ -59,8 +59,11 @@ impl SqsCall<'_> {
     /// Waits for the admission of a receive, a delete or a change of visibility. Returns whether it
     /// came in time.
     async fn wait_as_consumer(&self, class: CallClass, params: &EncodedParams) -> SqsResult<bool> {
-        let max_wait =
-            if class == CallClass::Receive { self.poll_time(params) } else { Ok(MAX_SETTLE_WAIT) };
+        let max_wait = if class == CallClass::Receive {
+            self.poll_time(params).await
+        } else {
+            Ok(MAX_SETTLE_WAIT)
+        };
         if max_wait.is_err() {
             // Invalid calls must not get around the limit.
             sleep(SHORT_POLL_WAIT).await;
@@ -83,10 +86,10 @@ impl SqsCall<'_> {
         Ok(is_admitted)
     }
 
-    fn poll_time(&self, params: &EncodedParams) -> SqsResult<Duration> {
+    async fn poll_time(&self, params: &EncodedParams) -> SqsResult<Duration> {
         let params: ReceiveParams = params.clone().decode()?;
         let queue = self.queue_name(params.queue_url.as_deref())?;
-        self.authorize(Permission::Receive, queue)?;
+        self.authorize(Permission::Receive, queue).await?;
 
         let wait_ms = params.wait_ms()?.or_else(|| self.default_wait_ms(queue)).unwrap_or(0);
         Ok(SHORT_POLL_WAIT.max(Duration::from_millis(wait_ms.into())))

@@ -22,6 +22,7 @@ use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::parts::call_log::CURRENT_CALL;
 use crate::service::parts::load_shedding::{CallClass, CountedCall};
 use crate::service::queues::admin::create_queue;
+use crate::service::queues::transport_policy::needs_tls;
 use crate::service::state::QueueService;
 
 /// A request that any protocol may make with [`QueueService::call`].
@@ -84,7 +85,7 @@ impl QueueService {
         caller: &Caller,
         mut operation: O,
     ) -> ServiceResult<O::Reply> {
-        let call = self.authorize(caller, &mut operation)?;
+        let call = self.authorize(caller, &mut operation).await?;
         let resets = self.prepare_poll::<O>(&call).await?;
 
         let context = CallContext { service: self, caller };
@@ -99,7 +100,7 @@ impl QueueService {
         caller: &Caller,
         mut operation: O,
     ) -> ServiceResult<O::Reply> {
-        let mut call = self.authorize(caller, &mut operation)?;
+        let mut call = self.authorize(caller, &mut operation).await?;
         call.set_direct();
         let resets = self.prepare_poll::<O>(&call).await?;
 
@@ -200,7 +201,7 @@ impl QueueService {
 
     /// Refuses a call without TLS if the policy of its queue or topic denies that. Whoever manages
     /// the whole cluster can still manage it. Refuses: `PermissionDenied`.
-    pub(crate) fn check_transport(
+    pub(crate) async fn check_transport(
         &self,
         caller: &Caller,
         operation: &str,
@@ -212,14 +213,12 @@ impl QueueService {
             return Ok(());
         }
 
-        let Some(directory) = self.node().directory() else { return Ok(()) };
-        let denied = directory.with_machine(|machine| machine.needs_tls(kind, name))?;
-        if denied & permission as u8 == 0 {
+        let is_about_settings = matches!(permission, Permission::Read | Permission::Manage);
+        if is_about_settings && caller.may(Permission::Manage, ALL) {
             return Ok(());
         }
 
-        let is_about_settings = matches!(permission, Permission::Read | Permission::Manage);
-        if is_about_settings && caller.may(Permission::Manage, ALL) {
+        if needs_tls(self, kind, name).await? & permission as u8 == 0 {
             return Ok(());
         }
 
@@ -251,7 +250,7 @@ impl QueueService {
     }
 
     /// Checks the caller's permission, and binds the request to the caller.
-    fn authorize<'a, O: ServiceOperation>(
+    async fn authorize<'a, O: ServiceOperation>(
         &'a self,
         caller: &'a Caller,
         operation: &mut O,
@@ -263,10 +262,10 @@ impl QueueService {
         // The first name belongs to the call's own kind, and all further ones are target queues.
         let kinds = std::iter::once(O::KIND).chain(std::iter::repeat(NameKind::Queue));
         for ((permission, name), kind) in needed.list().iter().zip(kinds) {
-            self.check_transport(caller, O::NAME, kind, *permission, name)?;
+            self.check_transport(caller, O::NAME, kind, *permission, name).await?;
             // A call that shows bodies counts as a receive.
             if audit == Some(Audit::Read) {
-                self.check_transport(caller, O::NAME, kind, Permission::Receive, name)?;
+                self.check_transport(caller, O::NAME, kind, Permission::Receive, name).await?;
             }
         }
 

@@ -4,13 +4,16 @@
 //! Invariant: the directory is never less strict than the stored policy. So a new denial is written
 //! to the directory before the change, and a denial that ends is removed from it afterwards.
 //!
-//! A recovery or a restore can break the invariant, because the directory and a shard then continue
-//! from different moments. So the leader of each shard also looks for missing denials periodically.
+//! After a recovery or a restore, the directory and a shard continue from different moments. So the
+//! directory then knows no denials, and calls without TLS read the stored policy instead. The leader
+//! of each shard periodically copies what the directory does not know, or lacks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tercet_queue_core::{NameKind, QueueMachine};
+use futures::FutureExt as _;
+use tercet_proto::queue::v1::{GetQueueRequest, GetTopicRequest};
+use tercet_queue_core::{NameKind, QueueMachine, is_queue_name, is_topic_name};
 use tercet_queue_directory::DirectoryCommand;
 use tokio::task::yield_now;
 use tokio::time::sleep;
@@ -18,12 +21,54 @@ use tokio::time::sleep;
 use crate::config::Protection;
 use crate::service::access::resource_policy::{Denials, policy_key};
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::parts::router::DIRECTORY_TIMEOUT;
 use crate::service::state::QueueService;
 
 /// How often a leader compares the policies of its shard with the directory.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The permissions on a queue or topic that only calls with TLS may use, as a bit set.
+///
+/// Errors: `NotApplied` if the local directory does not know them, and the shard does not answer.
+pub(in crate::service) async fn needs_tls(
+    service: &QueueService,
+    kind: NameKind,
+    name: &str,
+) -> ServiceResult<u8> {
+    let Some(directory) = service.node().directory() else { return Ok(0) };
+
+    match directory.with_machine(|machine| machine.needs_tls(kind, name))? {
+        Some(listed) => Ok(listed),
+        // Boxed, so that the future of a call stays small.
+        None => read_from_shard(service, kind, name).boxed().await,
+    }
+}
+
+/// What the stored policy denies without TLS, as a bit set. It is empty for a missing name.
+async fn read_from_shard(service: &QueueService, kind: NameKind, name: &str) -> ServiceResult<u8> {
+    let metadata = match kind {
+        NameKind::Queue if is_queue_name(name) => {
+            let reply = at_leader(service, GetQueueRequest { queue: name.to_owned() }).await;
+            reply.map(|reply| reply.attributes.unwrap_or_default().metadata)
+        }
+        NameKind::Topic if is_topic_name(name) => {
+            let reply = at_leader(service, GetTopicRequest { topic: name.to_owned() }).await;
+            reply.map(|reply| reply.attributes.unwrap_or_default().metadata)
+        }
+        // The permission of a call for the whole cluster names a pattern.
+        _ => return Ok(0),
+    };
+
+    match metadata {
+        Ok(metadata) => {
+            Ok(metadata.get(policy_key(kind)).map_or(0, |policy| Denials::of(policy).without_tls))
+        }
+        Err(error) if error.is_missing() => Ok(0),
+        Err(error) => Err(ServiceError::not_applied(error)),
+    }
+}
 
 /// Runs `change`, which creates, changes or deletes a queue or topic, and updates the directory to
 /// match. `denied` is what the new policy denies; see [`denied_by`].
@@ -50,8 +95,10 @@ pub(in crate::service) async fn keeping_tls_policy<T>(
         // The local directory may lack a denial, which this write must not remove.
         let current =
             directory.read_via_leader(DIRECTORY_TIMEOUT, |view| view.machine.needs_tls(kind, name));
-        listed = denied | current.await.map_err(ServiceError::not_applied)?;
-        require_tls(service, kind, name, listed).await.map_err(ServiceError::not_applied)?;
+        let current = current.await.map_err(ServiceError::not_applied)?;
+        let both = denied | current.or(before).unwrap_or(0);
+        require_tls(service, kind, name, both).await.map_err(ServiceError::not_applied)?;
+        listed = Some(both);
     }
 
     let result = change.await;
@@ -62,8 +109,9 @@ pub(in crate::service) async fn keeping_tls_policy<T>(
         let stored = shard.with_machine(|machine| denied_in(machine, kind, name));
         let stored = stored.map_err(|error| ServiceError::from(error).after_change())?;
         let stored = stored.unwrap_or(0);
+        let is_listed_wrongly = listed.is_some_and(|listed| listed != stored);
         // Without a new denial, `listed` is from the local directory, which may be stale.
-        if stored != listed || (denied == 0 && stored != before.unwrap_or(0)) {
+        if is_listed_wrongly || (denied == 0 && stored != before.unwrap_or(0)) {
             let copied = Box::pin(copy_to_directory(leader, kind, name)).await;
             copied.map_err(ServiceError::after_change)?;
         }
@@ -96,7 +144,13 @@ pub(crate) async fn repair_tls_policies(service: QueueService) {
 /// Leaves a directory alone that is stricter than a policy, because a change with an unknown
 /// outcome may still be applied.
 async fn copy_missing_denials(leader: ShardLeader<'_>) -> ServiceResult<()> {
-    for (kind, name) in leader.shard.with_machine(names_with_policy)? {
+    let mut names = leader.shard.with_machine(names_with_policy)?;
+    leader.service.router().directory()?.with_machine(|directory| {
+        let unconfirmed = directory.names_with_unconfirmed_tls(leader.shard.id());
+        names.extend(unconfirmed.map(|(kind, name)| (kind, name.to_owned())));
+    })?;
+
+    for (kind, name) in names {
         if is_denial_missing(leader, kind, &name)? {
             let _changing = leader.service.name_locks().of(&name).lock().await;
             Box::pin(copy_to_directory(leader, kind, &name)).await?;
@@ -109,25 +163,25 @@ async fn copy_missing_denials(leader: ShardLeader<'_>) -> ServiceResult<()> {
 }
 
 /// The queues and topics of a shard that have a policy.
-fn names_with_policy(machine: &QueueMachine) -> Vec<(NameKind, String)> {
+fn names_with_policy(machine: &QueueMachine) -> BTreeSet<(NameKind, String)> {
     let queues = machine.queue_names().map(|(_, name)| (NameKind::Queue, name));
     let topics = machine.topic_names().map(|(_, name)| (NameKind::Topic, name));
 
-    let mut names = Vec::new();
+    let mut names = BTreeSet::new();
     for (kind, name) in queues.chain(topics) {
         if metadata_in(machine, kind, name).is_some_and(|it| it.contains_key(policy_key(kind))) {
-            names.push((kind, name.to_owned()));
+            names.insert((kind, name.to_owned()));
         }
     }
     names
 }
 
-/// Whether the stored policy denies something that the local directory allows.
+/// Whether the stored policy may deny something that the local directory does not list.
 fn is_denial_missing(leader: ShardLeader<'_>, kind: NameKind, name: &str) -> ServiceResult<bool> {
     let router = leader.service.router();
     let stored = leader.shard.with_machine(|machine| denied_in(machine, kind, name))?;
     let listed = router.directory()?.with_machine(|machine| machine.needs_tls(kind, name))?;
-    if stored.unwrap_or(0) & !listed == 0 {
+    if listed.is_some_and(|listed| stored.unwrap_or(0) & !listed == 0) {
         return Ok(false);
     }
 

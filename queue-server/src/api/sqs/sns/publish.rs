@@ -44,14 +44,14 @@ pub(super) struct PublishParams {
 
 impl SqsCall<'_> {
     pub(super) async fn publish(&self, params: PublishParams) -> SqsResult<StoredMessage> {
-        let topic = self.topic_to_publish(&params)?;
+        let topic = self.topic_to_publish(&params).await?;
         let message = self.parse_publication(params, &topic)??;
         let stored = self.publish_all(topic, vec![message]).await?.pop();
         Ok(stored.ok_or_else(|| ServiceError::unknown("the publish returned no id"))?)
     }
 
     pub(super) async fn publish_batch(&self, mut params: PublishParams) -> SqsResult<Value> {
-        let topic = self.topic_to_publish(&params)?;
+        let topic = self.topic_to_publish(&params).await?;
         let max_bytes =
             with_timeout(CALL_TIMEOUT, service::topic_size_limit(self.service, &topic)).await?;
 
@@ -73,14 +73,14 @@ impl SqsCall<'_> {
         Ok(json!({"Failed": failed, "Successful": successful}))
     }
 
-    fn topic_to_publish(&self, params: &PublishParams) -> SqsResult<String> {
+    async fn topic_to_publish(&self, params: &PublishParams) -> SqsResult<String> {
         if params.phone_number.non_empty().is_some() {
             return Err(invalid("PhoneNumber Reason: Tercet sends no SMS"));
         }
 
         let topic =
             parse_topic("TopicArn", params.topic_arn.non_empty().or(params.target_arn.get()))?;
-        self.authorize(Permission::Send, &topic)?;
+        self.authorize(Permission::Send, &topic).await?;
         Ok(topic)
     }
 

@@ -63,7 +63,7 @@ impl SqsCall<'_> {
     pub(super) async fn set_subscription_attributes(&self, params: SnsParams) -> SqsResult<()> {
         let (topic, name) = params.subscription()?;
         let (attribute, value) = params.attribute();
-        self.authorize(Permission::Subscribe, &topic)?;
+        self.authorize(Permission::Subscribe, &topic).await?;
 
         // The attribute is validated together with the rest of the subscription.
         let mut changed = self.read_subscription(&topic, &name).await?;

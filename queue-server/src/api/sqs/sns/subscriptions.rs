@@ -20,7 +20,7 @@ impl SqsCall<'_> {
     /// Succeeds for an existing subscription of the endpoint if it has the given attributes.
     pub(super) async fn subscribe(&self, params: SnsParams) -> SqsResult<Value> {
         let topic = params.topic()?;
-        self.authorize(Permission::Subscribe, &topic)?;
+        self.authorize(Permission::Subscribe, &topic).await?;
         let topic_arn = self.arn_of(&self.read_topic(&topic).await?);
 
         let wants_arn = parse_flag("ReturnSubscriptionArn", &params.return_subscription_arn)?;
@@ -154,7 +154,7 @@ impl SqsCall<'_> {
     /// Removing a subscription that does not exist succeeds.
     pub(super) async fn unsubscribe(&self, params: SnsParams) -> SqsResult<()> {
         let (topic, name) = params.subscription()?;
-        self.authorize(Permission::Subscribe, &topic)?;
+        self.authorize(Permission::Subscribe, &topic).await?;
 
         let removal = async {
             if self.read_subscription(&topic, &name).await?.state() == SubscriptionState::Pending {

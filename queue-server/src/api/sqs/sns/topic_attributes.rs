@@ -72,7 +72,7 @@ impl SqsCall<'_> {
 
     pub(super) async fn set_topic_attributes(&self, params: SnsParams) -> SqsResult<()> {
         let mut change = SetTopicAttributesRequest { topic: params.topic()?, ..Default::default() };
-        self.authorize(Permission::Manage, &change.topic)?;
+        self.authorize(Permission::Manage, &change.topic).await?;
 
         let (name, value) = params.attribute();
         self.add_topic_attribute(&mut change, name, value).map_err(|error| error.of_one(name))?;

@@ -37,7 +37,7 @@ impl SqsCall<'_> {
 
         // The permission to read is enough to repeat the creation of an existing topic. For a new
         // topic, the service checks further permissions.
-        self.authorize(Permission::Read, topic)?;
+        self.authorize(Permission::Read, topic).await?;
 
         let mut change =
             SetTopicAttributesRequest { topic: topic.to_owned(), ..Default::default() };
@@ -79,7 +79,7 @@ impl SqsCall<'_> {
     /// Removes the subscriptions first. Deleting a topic that does not exist succeeds.
     pub(super) async fn delete_topic(&self, params: SnsParams) -> SqsResult<()> {
         let topic = params.topic()?;
-        self.authorize(Permission::Manage, &topic)?;
+        self.authorize(Permission::Manage, &topic).await?;
 
         let mut has_unsubscribed = false;
         let deletion = async {
