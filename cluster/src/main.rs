@@ -6,12 +6,19 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Args as _, Command, FromArgMatches as _, Subcommand};
+use tercet_cli::DefinitionChecks;
 use tercet_cli::output::{Output, note, out};
-use tercet_queue_server::{Config, DevOptions};
+use tercet_queue_server::{Config, DevOptions, check_queue, check_topic};
 
 #[cfg(all(feature = "jemalloc", target_os = "linux"))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// Lets `tercet apply` check a file as the server would.
+const DEFINITION_CHECKS: DefinitionChecks = DefinitionChecks {
+    queue: |queue, schedules| Ok(check_queue(queue, schedules)?),
+    topic: |topic, subscriptions| Ok(check_topic(topic, subscriptions)?),
+};
 
 // The commands that describe the command line itself.
 #[derive(Subcommand)]
@@ -55,7 +62,7 @@ fn run() -> Result<ExitCode, clap::Error> {
         Some((name, _)) if HelpCommand::has_subcommand(name) => {
             Ok(write_help(HelpCommand::from_arg_matches(&matches)?))
         }
-        _ => tercet_cli::run(&matches, &tercet_queue_server::StoredShards),
+        _ => tercet_cli::run(&matches, &tercet_queue_server::StoredShards, DEFINITION_CHECKS),
     }
 }
 

@@ -35,3 +35,4 @@ pub use program::{run_dev, run_server};
 #[cfg(feature = "simulation")]
 pub use serve::run_simulated;
 pub use service::cluster::stored_queue::StoredShards;
+pub use service::definitions::{InvalidDefinition, check_queue, check_topic};

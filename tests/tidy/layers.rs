@@ -44,7 +44,7 @@ const SERVICE_LAYERS: Layers = Layers {
         &["leader"],
         &["queues"],
         &["messages", "topics"],
-        &["flows"],
+        &["definitions", "flows"],
         &["cluster"],
         &["calls"],
         &["test_server"],

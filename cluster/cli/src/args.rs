@@ -10,7 +10,7 @@ use crate::bundle::{self, AddPaymentsOptions, BundleOptions, InitOptions, Instal
 use crate::cert::{self, CertCommand};
 use crate::check::{self, CheckCommand};
 use crate::context::{self, ContextCommand};
-use crate::definitions::{self, ApplyOptions};
+use crate::definitions::{self, ApplyOptions, DefinitionChecks};
 use crate::dev::{self, DevCommand};
 use crate::error::Error;
 use crate::flow::{self, FlowCommand};
@@ -243,6 +243,7 @@ pub(crate) async fn run(
     options: CommonOptions,
     command: TercetCommand,
     shard_reader: &'static dyn tercet_backup::ShardReader,
+    checks: DefinitionChecks,
 ) -> Result<bool, Error> {
     let options = &options;
     match command {
@@ -250,7 +251,7 @@ pub(crate) async fn run(
         TercetCommand::Run(run) => Box::pin(run::run(options, run)).await,
         TercetCommand::Topic(command) => Box::pin(topic::run(options, command)).await,
         TercetCommand::Subscription(command) => topic::run_subscription(options, command).await,
-        TercetCommand::Apply(apply) => Box::pin(definitions::apply(options, apply)).await,
+        TercetCommand::Apply(apply) => Box::pin(definitions::apply(options, apply, checks)).await,
         TercetCommand::Export => Box::pin(definitions::export(options)).await,
         TercetCommand::Message(command) => Box::pin(message::run(options, command)).await,
         TercetCommand::Schedule(command) => Box::pin(schedule::run(options, command)).await,

@@ -68,7 +68,7 @@ use rustix::fs::Mode;
 
 use crate::args::Args;
 use crate::connection::CredentialFiles;
-pub use crate::definitions::init_dev_server;
+pub use crate::definitions::{DefinitionChecks, init_dev_server};
 use crate::error::Error;
 pub use crate::help::faults_of_help;
 pub use crate::safeguard::Effect;
@@ -78,18 +78,19 @@ const USAGE_EXIT_CODE: u8 = 2;
 /// The exit code for an error. Code 1 is a negative result.
 const ERROR_EXIT_CODE: u8 = 3;
 
-/// Runs a command of [`command_line`]. `shard_reader` comes from the server, which has the state
-/// machine.
+/// Runs a command of [`command_line`]. `shard_reader` and `checks` come from the server, which has
+/// the state machine.
 ///
 /// Fails only if `matches` is not of that command line. The errors of a command are printed, and
 /// become its exit code.
 pub fn run(
     matches: &clap::ArgMatches,
     shard_reader: &'static dyn tercet_backup::ShardReader,
+    checks: DefinitionChecks,
 ) -> Result<ExitCode, clap::Error> {
     let args = Args::from_arg_matches(matches)?;
     let credentials = args.options.cluster.credentials.clone();
-    let command = args::run(args.options, args.command, shard_reader);
+    let command = args::run(args.options, args.command, shard_reader, checks);
     Ok(run_command(credentials, Effect::of(matches), command))
 }
 

@@ -23,6 +23,7 @@
 //! | `calls` | the entry points, and the table of all calls |
 //! | `cluster` | the operations on nodes, keys and quotas, and the list of problems |
 //! | `flows` | listing, pausing and cutting whatever moves messages by itself |
+//! | `definitions` | the checks of `tercet apply`, which need no node |
 //! | `messages`, `topics` | the operations on these subjects |
 //! | `queues` | the operations on queues, which the others use to look up a target |
 //! | `leader` | routing, batching and forwarding calls to the leader of a shard, and proposing there |
@@ -45,6 +46,7 @@ mod access;
 mod calls;
 pub(crate) mod cluster;
 pub(crate) mod convert;
+pub(crate) mod definitions;
 mod error;
 mod flows;
 mod leader;

@@ -50,7 +50,7 @@ pub(super) enum ReservedKey {
 }
 
 /// Queues and topics by their names.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Definitions {
     pub(super) queues: BTreeMap<String, QueueDefinition>,
@@ -563,6 +563,10 @@ impl TopicDefinition {
             metadata: topic.metadata,
             subscriptions: BTreeMap::new(),
         }
+    }
+
+    pub(super) const fn filter_kind(&self) -> FilterKind {
+        if self.routing { FilterKind::Routing } else { FilterKind::Tags }
     }
 
     pub(super) fn attributes(&self) -> TopicAttributes {

@@ -8,6 +8,7 @@
 //!
 //! The changes are separate calls. After a failure, the next `apply` makes the remaining ones.
 
+mod checks;
 mod file;
 mod plan;
 
@@ -17,11 +18,12 @@ use std::path::{Path, PathBuf};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 use serde_json::json;
-use tercet_client::{Client, FilterKind, SetQueueAttributesRequest, SubscriptionChange};
+use tercet_client::{Client, SetQueueAttributesRequest, SubscriptionChange};
 use tercet_proto::admin::v1::Role;
 use tercet_proto::outcome::PERMISSION_DENIED;
 use toml::Table;
 
+pub use self::checks::DefinitionChecks;
 pub(crate) use self::file::{DELIVERY_POLICY_KEY, Format, Scope, Signature};
 use self::file::{
     Definitions, Metadata, QueueDefinition, ScheduleDefinition, SubscriptionDefinition,
@@ -48,8 +50,8 @@ pub(crate) struct ApplyOptions {
     /// The file, or - for standard input.
     #[arg(long, short)]
     file: PathBuf,
-    /// Only show the changes. Exits with 1 if there are any. The server checks changes of existing
-    /// queues now, and all others only when they are made.
+    /// Only check the file's values, and show the changes. Exits with 1 if there are any.
+    /// Permissions and quotas are checked when the changes are made.
     #[arg(long)]
     dry_run: bool,
     /// Also delete all queues, schedules, topics and subscriptions that the file does not name.
@@ -60,13 +62,17 @@ pub(crate) struct ApplyOptions {
 }
 
 /// Runs `tercet apply`.
-pub(crate) async fn apply(options: &CommonOptions, apply: ApplyOptions) -> Result<bool, Error> {
+pub(crate) async fn apply(
+    options: &CommonOptions,
+    apply: ApplyOptions,
+    checks: DefinitionChecks,
+) -> Result<bool, Error> {
     let wanted = read_file(&apply.file)?;
     let client = options.cluster.queue_client().await?;
-    let queues: Vec<String> = wanted.queues.keys().cloned().collect();
-    let changes = find_changes(&client, wanted, &apply.file, apply.prune).await?;
+    let changes = find_changes(&client, wanted.clone(), &apply.file, apply.prune).await?;
+    checks.check(&wanted, &changes).map_err(|refusal| Error::Other(refusal.to_string()))?;
 
-    let reminders = queues.iter().map(|queue| crate::queue::note_overrides(&client, queue));
+    let reminders = wanted.queues.keys().map(|queue| crate::queue::note_overrides(&client, queue));
     stream::iter(reminders).buffered(CONCURRENT_READS).collect::<()>().await;
     if options.output == Output::Json {
         options.output.list(&changes.iter().map(record).collect::<Vec<_>>());
@@ -458,8 +464,7 @@ async fn make_change(client: &Client, change: &Change) -> ClientResult<()> {
 
         Change::Topic(name, Transition { after: None, .. }) => client.delete_topic(name).await,
         Change::Topic(name, Transition { before: None, after: Some(after) }) => {
-            let filter = if after.routing { FilterKind::Routing } else { FilterKind::Tags };
-            client.create_topic(name, filter, after.attributes()).await.map(drop)
+            client.create_topic(name, after.filter_kind(), after.attributes()).await.map(drop)
         }
         Change::Topic(name, Transition { before: Some(before), after: Some(after) }) => {
             let attributes = after.attributes();

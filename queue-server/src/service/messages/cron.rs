@@ -124,7 +124,7 @@ impl CronDateTime for CountedTime<'_> {
 
 /// The first due time after `time`, if the search finds one. An interval counts from `start`, which
 /// is not after `time`. Refuses: `ScheduleInvalid`.
-pub(super) fn due_after(
+pub(in crate::service) fn due_after(
     cron: &str,
     time_zone: &str,
     start: TimestampMs,

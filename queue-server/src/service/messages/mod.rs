@@ -1,7 +1,7 @@
 //! The calls that send, receive, settle and inspect messages.
 
 pub(super) mod by_id;
-mod cron;
+pub(super) mod cron;
 pub(super) mod delivery;
 pub(super) mod half_messages;
 pub(super) mod history;

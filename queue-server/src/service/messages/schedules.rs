@@ -13,8 +13,8 @@ use tercet_proto::controls::{DELIVER_AT, UNIQUE_MODE};
 use tercet_proto::queue::v1::{self as wire, *};
 use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::{
-    Command, NewMessage, QueueId, QueueMachine, Refusal, Reply, Schedule, ScheduleRun, UniqueMode,
-    is_fifo,
+    Command, Creator, NewMessage, QueueId, QueueMachine, Refusal, Reply, Schedule, ScheduleRun,
+    UniqueMode, is_fifo,
 };
 use tercet_replica::RaftGroup;
 use tokio::task::JoinHandle;
@@ -93,7 +93,24 @@ pub(in crate::service) async fn put_schedule_in(
     WithAuthor { call, author }: WithAuthor<PutScheduleRequest>,
 ) -> ServiceResult<PutScheduleReply> {
     let shard = leader.shard;
-    let mut given = call.schedule.ok_or(ServiceRefusal::ValueMissing)?;
+    let given = checked_schedule(call.schedule.ok_or(ServiceRefusal::ValueMissing)?)?;
+
+    let (queue, _) = leader.resolve_ids(&call.queue, None).await?;
+    let now = shard.read_stale(|view| view.now)?;
+    let next = find_due_time(leader.service, &call.queue, &given, now, now).await?;
+    let next = next.ok_or_else(|| never_due(&given))?;
+
+    let (command, message) = schedule_command(&call.queue, queue, given, next, author.creator())?;
+    shard.with_machine(|machine| machine.check_scheduled_size(queue, &message))??;
+
+    leader.propose_change(RequestId::NONE, &command).await?;
+    Ok(PutScheduleReply { next_ms: next.0 })
+}
+
+/// Checks the attributes of a schedule, and fills in its time zone. Refuses: `FieldUnusable`.
+pub(in crate::service) fn checked_schedule(
+    mut given: wire::Schedule,
+) -> ServiceResult<wire::Schedule> {
     if given.attributes.iter().any(|attribute| attribute.name == DELIVER_AT) {
         let reason = "a schedule cannot have the attribute tercet.deliver-at";
         return Err(ServiceRefusal::FieldUnusable.because(reason));
@@ -101,17 +118,27 @@ pub(in crate::service) async fn put_schedule_in(
     if given.attributes.len() > 10 {
         return Err(ServiceRefusal::FieldUnusable.because("a schedule has at most 10 attributes"));
     }
+
     if given.time_zone.is_empty() {
         given.time_zone = "UTC".to_owned();
     }
+    Ok(given)
+}
 
-    let (queue, _) = leader.resolve_ids(&call.queue, None).await?;
-    let now = shard.read_stale(|view| view.now)?;
-    let Some(next) = find_due_time(leader.service, &call.queue, &given, now, now).await? else {
-        let reason = format!("{:?} is never due", given.cron);
-        return Err(ServiceRefusal::ScheduleInvalid.because(reason));
-    };
+/// The refusal of a schedule that has no next due time.
+pub(in crate::service) fn never_due(schedule: &wire::Schedule) -> ServiceError {
+    ServiceRefusal::ScheduleInvalid.because(format!("{:?} is never due", schedule.cron))
+}
 
+/// The command that stores a schedule, and its first message. The caller must check the size of
+/// that message too, because the placeholders are shorter than what replaces them.
+pub(in crate::service) fn schedule_command(
+    queue_name: &str,
+    queue: QueueId,
+    given: wire::Schedule,
+    next: TimestampMs,
+    creator: Creator,
+) -> ServiceResult<(Command, NewMessage)> {
     let wire::Schedule { name, cron, time_zone, body, attributes, group } = given.clone();
     let (body, attribute_bytes) = stored_body(body, attributes);
     let schedule = Schedule {
@@ -128,18 +155,12 @@ pub(in crate::service) async fn put_schedule_in(
         skips_next: false,
         is_paused: false,
         sealed_size: None,
-        creator: author.creator(),
+        creator,
     };
+
     let command = Command::PutSchedule { queue, schedule };
-
-    // The placeholders are shorter than what replaces them, so the size of a real message is
-    // checked too.
     command.check_sizes()?;
-    let message = message_for(&call.queue, given, next)?;
-    shard.with_machine(|machine| machine.check_scheduled_size(queue, &message))??;
-
-    leader.propose_change(RequestId::NONE, &command).await?;
-    Ok(PutScheduleReply { next_ms: next.0 })
+    Ok((command, message_for(queue_name, given, next)?))
 }
 
 pub(in crate::service) async fn list_schedules_in(

@@ -155,7 +155,7 @@ fn requested_changes(attributes: Option<&QueueAttributes>) -> Result<AttributeCh
 }
 
 /// Converts and checks the attributes of a request.
-fn attribute_changes(
+pub(in crate::service) fn attribute_changes(
     attributes: Option<&QueueAttributes>,
     creator: Creator,
 ) -> ServiceResult<AttributeChanges> {
@@ -202,12 +202,21 @@ async fn resolve_dead_letter_queue(
 
 /// For a dry run, places a new dead-letter queue of `queue` in a shard other than `shard`. Then
 /// only its name is checked.
-fn assume_dead_letter_queue(shard: ShardId, queue: &str, changes: &mut AttributeChanges) {
+pub(in crate::service) fn assume_dead_letter_queue(
+    shard: ShardId,
+    queue: &str,
+    changes: &mut AttributeChanges,
+) {
     if let Some(Some(policy)) = &mut changes.dead_letter
         && policy.queue != queue
     {
-        policy.shard = Some(ShardId(shard.0 % MAX_QUEUE_SHARDS + 1));
+        policy.shard = Some(other_shard(shard));
     }
+}
+
+/// Any shard of queues except `shard`. It need not exist.
+pub(in crate::service) const fn other_shard(shard: ShardId) -> ShardId {
+    ShardId(shard.0 % MAX_QUEUE_SHARDS + 1)
 }
 
 /// Checks the dead-letter queue of a subscription, if it names one. Refuses: `PermissionDenied`.
@@ -526,7 +535,7 @@ pub(in crate::service) async fn delete_queue_in(
 
 /// SQS clients treat every queue with a name ending in `.fifo` as a FIFO queue. Such a queue
 /// therefore gets the FIFO defaults, in every protocol.
-fn default_attributes(queue: &str) -> Attributes {
+pub(in crate::service) fn default_attributes(queue: &str) -> Attributes {
     let defaults = Attributes::default();
     if is_fifo(queue) {
         Attributes { group_batches: true, dedup_window_s: FIFO_DEDUP_WINDOW_S, ..defaults }

@@ -148,7 +148,9 @@ pub(super) fn invalid_delivery_policy(reason: impl Display) -> ServiceError {
 
 /// Checks and converts the attributes of a new topic. The leader does this again, because the node
 /// that has forwarded the call may run a newer release.
-fn requested_attributes(call: &CreateTopicRequest) -> ServiceResult<Attributes> {
+pub(in crate::service) fn requested_attributes(
+    call: &CreateTopicRequest,
+) -> ServiceResult<Attributes> {
     if i32::from(call.filter()) != call.filter {
         return Err(unknown_value("filter"));
     }

@@ -2,5 +2,5 @@
 
 pub(super) mod admin;
 pub(super) mod publish;
-mod subscriber_limits;
+pub(super) mod subscriber_limits;
 pub(super) mod subscriptions;

@@ -101,7 +101,7 @@ fn check_shares(
     Ok(())
 }
 
-fn invalid_policy(reason: impl Display) -> ServiceError {
+pub(in crate::service) fn invalid_policy(reason: impl Display) -> ServiceError {
     let refusal = Refusal::FilterPolicyInvalid;
     ServiceError::Refused { number: refusal.number(), text: format!("{refusal}: {reason}") }
 }

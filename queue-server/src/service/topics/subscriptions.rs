@@ -540,7 +540,9 @@ pub(in crate::service) async fn begin_change(
 }
 
 /// Checks the fields of a subscription. Refuses: `FieldUnusable`, `EndpointInvalid`.
-fn checked_subscription(subscription: Option<Subscription>) -> ServiceResult<Subscription> {
+pub(in crate::service) fn checked_subscription(
+    subscription: Option<Subscription>,
+) -> ServiceResult<Subscription> {
     let wire = subscription.unwrap_or_default();
 
     // The getters of protobuf turn an unknown value into the default, so that differs from the raw
