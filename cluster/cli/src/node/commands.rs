@@ -3,9 +3,9 @@
 //!
 //! Queue nodes and app nodes (payment server) are treated alike. Each replicates the directory of
 //! its kind, and some of the other shards. A standby is a node that has no other shard. A drained
-//! node leads no shard.
+//! node leads only while no other can.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tercet_admin::placement::{DIRECTORY, Placement, ReplicaMove};
@@ -376,29 +376,33 @@ pub(super) async fn rebalance(
     Ok(true)
 }
 
-/// Spreads the leaders over the nodes. Returns the number of transfers. If one fails, it makes
-/// those between other nodes, and then fails.
+/// Spreads the leaders over the nodes. Returns the number of transfers. After a failure it skips
+/// that pair of nodes, makes the other transfers, and then fails.
 async fn spread_leaders(members: &Members<'_>) -> Result<usize, Error> {
     let transfers = plan::leader_transfers(&members.statuses().await);
 
-    let mut failures = BTreeMap::new();
+    let mut failed_pairs = BTreeSet::new();
     for plan::LeaderTransfer { shard, from, to } in &transfers {
         // Each further attempt between these two nodes would wait for its whole timeout too.
-        if failures.contains_key(&(from, to)) {
+        if failed_pairs.contains(&(from, to)) {
             continue;
         }
 
         match members.transfer_leader(*shard, Some(to)).await {
             Ok(_) => note(&format!("shard {shard}: leader moved from node {from} to node {to}")),
             Err(error) => {
-                failures.insert((from, to), error.to_string());
+                note(&format!("warning: no leader moves from node {from} to node {to}: {error}"));
+                failed_pairs.insert((from, to));
             }
         }
     }
 
-    if !failures.is_empty() {
-        let reasons: Vec<String> = failures.into_values().collect();
-        return Err(Error::Other(format!("not all leaders have moved: {}", reasons.join("; "))));
+    if !failed_pairs.is_empty() {
+        return Err(Error::Other(
+            "the replicas are in place, but not all leaders, and no queue was moved; repair the \
+             fault above, and run: tercet shard rebalance (with --app for payment nodes)"
+                .to_owned(),
+        ));
     }
     Ok(transfers.len())
 }

@@ -177,7 +177,8 @@ pub(crate) enum ShardCommand {
     TransferLeader {
         /// Number of the shard.
         shard: u32,
-        /// Host of the node [default: the one with the longest log that is not drained].
+        /// Host of the node [default: the one with the longest log that has a working link and is
+        /// not drained].
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
         /// The shard belongs to the app. Queue and app number their shards separately.

@@ -1,6 +1,6 @@
 //! Decides whether a node may stop or be drained, and which leaders of shards should move. A
-//! drained node leads no shard. The functions only read the statuses of the nodes and make no
-//! calls.
+//! drained node leads only while no other can. The functions only read the statuses of the nodes
+//! and make no calls.
 //!
 //! Invariant: a node may stop only if every shard keeps a majority of voters that are up and have
 //! the committed entries.
@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tercet_admin::health::is_behind;
-use tercet_proto::admin::v1::{Role, ShardStatus, StatusReply};
+use tercet_proto::admin::v1::{DiskHealth, Role, ShardStatus, StatusReply};
 
 use crate::admin::{NodeView, known_shards, placement, responding};
 
@@ -69,6 +69,11 @@ fn is_caught_up(node: &str, status: &StatusReply, leader: &ShardStatus) -> bool 
 
 fn drained_nodes(views: &[NodeView]) -> BTreeSet<&str> {
     responding(views).filter(|(_, status)| status.drained).map(|(node, _)| node).collect()
+}
+
+/// The health of a node's disk, if the node has responded. A greater value is worse.
+fn disk_health(views: &[NodeView], node: &str) -> Option<DiskHealth> {
+    responding(views).find(|(name, _)| *name == node).map(|(_, status)| status.disk_health())
 }
 
 /// The voters of a shard that are caught up and not drained.
@@ -179,8 +184,12 @@ pub(super) fn leader_transfers(views: &[NodeView]) -> Vec<LeaderTransfer> {
     let mut other_shards = BTreeMap::new();
     for (shard, leader) in shards(views) {
         let Some(leader) = leader else { continue };
-        let leadership =
-            Leadership { leader: leader.node, candidates: possible_leaders(views, &leader) };
+        // A leader refuses to hand over to a node with a worse disk.
+        let own_disk = disk_health(views, leader.node);
+        let mut candidates = possible_leaders(views, &leader);
+        candidates.retain(|node| disk_health(views, node) <= own_disk);
+
+        let leadership = Leadership { leader: leader.node, candidates };
         if first_of_unit(shard, shards_per_unit) == shard {
             first_shards.insert(shard, leadership);
         } else {
