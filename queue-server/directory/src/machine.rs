@@ -58,8 +58,8 @@ struct NameRow {
     unused_until: TimestampMs,
     /// See [`DirectoryCommand::RequireTls`].
     #[bilrost(tag(6), encoding(varint))]
-    needs_tls: u8,
-    /// After a recovery or a restore, `needs_tls` may differ from the policy in the shard, until
+    denied_without_tls: u8,
+    /// After a recovery or a restore, `denied_without_tls` may differ from the policy in the shard, until
     /// that shard has written it again.
     #[bilrost(7)]
     is_tls_unconfirmed: bool,
@@ -185,14 +185,14 @@ impl DirectoryMachine {
     }
 
     /// The permissions on a name that only calls with TLS may use, as a bit set. Returns `None` if
-    /// the directory does not know them: it lacks the name, or has been recovered since it got them.
+    /// the name is missing, or if its shard has not confirmed them since a recovery or a restore.
     #[must_use]
-    pub fn needs_tls(&self, kind: NameKind, name: &str) -> Option<u8> {
+    pub fn denied_without_tls(&self, kind: NameKind, name: &str) -> Option<u8> {
         let row = self.name(kind, name)?;
-        if row.is_tls_unconfirmed { None } else { Some(row.needs_tls) }
+        if row.is_tls_unconfirmed { None } else { Some(row.denied_without_tls) }
     }
 
-    /// The names in `shard` for which [`Self::needs_tls`] is unknown.
+    /// The names in `shard` for which [`Self::denied_without_tls`] is unknown.
     pub fn names_with_unconfirmed_tls(
         &self,
         shard: ShardId,
@@ -346,7 +346,7 @@ impl DirectoryMachine {
                     token,
                     check_at,
                     unused_until,
-                    needs_tls: 0,
+                    denied_without_tls: 0,
                     is_tls_unconfirmed: false,
                 }
             }
@@ -521,7 +521,7 @@ impl DirectoryMachine {
                 token: location.revision,
                 check_at: Some(now.plus(NAME_CHECK_DELAY_MS)),
                 unused_until: TimestampMs(0),
-                needs_tls: 0,
+                denied_without_tls: 0,
                 is_tls_unconfirmed: true,
             };
             return self.put_name(kind, name, row, rows);
@@ -635,7 +635,11 @@ impl Machine for DirectoryMachine {
             }
             DirectoryCommand::RequireTls { kind, name, permissions } => {
                 if let Some(row) = self.name(kind, &name) {
-                    let row = NameRow { needs_tls: permissions, is_tls_unconfirmed: false, ..row };
+                    let row = NameRow {
+                        denied_without_tls: permissions,
+                        is_tls_unconfirmed: false,
+                        ..row
+                    };
                     self.put_name(kind, &name, row, rows);
                 }
                 DirectoryReply::Done(Ok(()))

@@ -728,8 +728,8 @@ async fn a_change_that_reaches_the_old_shard_of_a_queue_keeps_its_demand_for_tls
     let metadata = [("sqs:Policy".to_owned(), TLS_POLICY.to_owned())].into();
     node.create("q", QueueAttributes { metadata, ..Default::default() }).await;
     let directory = node.service.router().directory().expect("the node has started");
-    let needs_tls = || directory.with_machine(|it| it.needs_tls(NameKind::Queue, "q"));
-    let demanded = needs_tls();
+    let listed = || directory.with_machine(|it| it.denied_without_tls(NameKind::Queue, "q"));
+    let demanded = listed();
     assert_eq!(demanded, Ok(Some(service::Denials::of(TLS_POLICY).without_tls)));
 
     let request = node.new_request_id("q").await;
@@ -757,13 +757,13 @@ async fn a_change_that_reaches_the_old_shard_of_a_queue_keeps_its_demand_for_tls
 
     let reply = node.service.call(&Caller::keyless("test", Origin::LOCAL), refused).await;
     assert_eq!(reply, Err(Refusal::QueueMigrated.into()));
-    assert_eq!(needs_tls(), demanded, "after a refusal");
+    assert_eq!(listed(), demanded, "after a refusal");
 
     node.run(applied).await;
-    assert_eq!(needs_tls(), demanded, "after a retry");
+    assert_eq!(listed(), demanded, "after a retry");
 
     node.run(DeleteQueueRequest { request: None, queue: "q".to_owned() }).await;
-    assert_eq!(needs_tls(), Ok(Some(0)), "after the deletion");
+    assert_eq!(listed(), Ok(Some(0)), "after the deletion");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -778,7 +778,7 @@ async fn a_demand_for_tls_that_the_directory_has_lost_is_restored() {
 
     let demanded = service::Denials::of(TLS_POLICY).without_tls;
     let directory = node.service.router().directory().expect("the node has started");
-    let listed = |kind, name| directory.with_machine(|it| it.needs_tls(kind, name));
+    let listed = |kind, name| directory.with_machine(|it| it.denied_without_tls(kind, name));
     let is_restored = async || {
         listed(NameKind::Queue, "q") == Ok(Some(demanded))
             && listed(NameKind::Topic, "t") == Ok(Some(demanded))
@@ -815,16 +815,12 @@ async fn the_first_calls_after_a_recovery_of_the_directory_obey_the_stored_polic
     let plain = Origin { has_tls: false, ..Origin::LOCAL };
     let caller = keys.authenticate(plain, "AKIDx", |_| true).expect("the key pair exists");
     let messages = vec![NewMessage { body: "body".into(), ..Default::default() }];
-    for (queue, is_denied) in [("closed", true), ("open", false)] {
-        let send = SendRequest {
-            queue: queue.to_owned(),
-            messages: messages.clone(),
-            ..Default::default()
-        };
-        let error = node.service.call(&caller, send).await.err();
-        let denial = error.as_ref().map(|error| error.is(ServiceRefusal::PermissionDenied));
-        assert_eq!(denial, is_denied.then_some(true), "{queue}: {error:?}");
-    }
+    let send = SendRequest { queue: "closed".to_owned(), messages, ..Default::default() };
+    let error = node.service.call(&caller, send.clone()).await.expect_err("the queue demands TLS");
+    assert!(error.is(ServiceRefusal::PermissionDenied), "{error}");
+
+    let send = SendRequest { queue: "open".to_owned(), ..send };
+    node.service.call(&caller, send).await.expect("the queue no longer demands TLS");
 
     let publish = PublishRequest { topic: "t".to_owned(), ..Default::default() };
     let error = node.service.call(&caller, publish).await.expect_err("the topic demands TLS");

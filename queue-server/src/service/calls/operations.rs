@@ -22,7 +22,7 @@ use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::parts::call_log::CURRENT_CALL;
 use crate::service::parts::load_shedding::{CallClass, CountedCall};
 use crate::service::queues::admin::create_queue;
-use crate::service::queues::transport_policy::needs_tls;
+use crate::service::queues::transport_policy::denied_without_tls;
 use crate::service::state::QueueService;
 
 /// A request that any protocol may make with [`QueueService::call`].
@@ -218,7 +218,7 @@ impl QueueService {
             return Ok(());
         }
 
-        if needs_tls(self, kind, name).await? & permission as u8 == 0 {
+        if denied_without_tls(self, kind, name).await? & permission as u8 == 0 {
             return Ok(());
         }
 

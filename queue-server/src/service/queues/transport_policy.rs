@@ -5,8 +5,8 @@
 //! to the directory before the change, and a denial that ends is removed from it afterwards.
 //!
 //! After a recovery or a restore, the directory and a shard continue from different moments. So the
-//! directory then knows no denials, and calls without TLS read the stored policy instead. The leader
-//! of each shard periodically copies what the directory does not know, or lacks.
+//! directory marks the affected names as unconfirmed, and calls without TLS read their stored
+//! policy. The leader of each shard periodically copies what is unconfirmed or missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,14 +32,14 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 /// The permissions on a queue or topic that only calls with TLS may use, as a bit set.
 ///
 /// Errors: `NotApplied` if the local directory does not know them, and the shard does not answer.
-pub(in crate::service) async fn needs_tls(
+pub(in crate::service) async fn denied_without_tls(
     service: &QueueService,
     kind: NameKind,
     name: &str,
 ) -> ServiceResult<u8> {
     let Some(directory) = service.node().directory() else { return Ok(0) };
 
-    match directory.with_machine(|machine| machine.needs_tls(kind, name))? {
+    match directory.with_machine(|machine| machine.denied_without_tls(kind, name))? {
         Some(listed) => Ok(listed),
         // Boxed, so that the future of a call stays small.
         None => read_from_shard(service, kind, name).boxed().await,
@@ -89,14 +89,19 @@ pub(in crate::service) async fn keeping_tls_policy<T>(
     let _changing = service.name_locks().of(name).lock().await;
 
     let directory = service.router().directory()?;
-    let mut listed = directory.with_machine(|machine| machine.needs_tls(kind, name))?;
+    let mut listed = directory.with_machine(|machine| machine.denied_without_tls(kind, name))?;
     let before = shard.with_machine(|machine| denied_in(machine, kind, name))?;
     if denied != 0 {
         // The local directory may lack a denial, which this write must not remove.
-        let current =
-            directory.read_via_leader(DIRECTORY_TIMEOUT, |view| view.machine.needs_tls(kind, name));
-        let current = current.await.map_err(ServiceError::not_applied)?;
-        let both = denied | current.or(before).unwrap_or(0);
+        let current = directory
+            .read_via_leader(DIRECTORY_TIMEOUT, |view| view.machine.denied_without_tls(kind, name));
+        let current = match current.await.map_err(ServiceError::not_applied)? {
+            Some(current) => current,
+            // The read is linearizable, because the write below confirms its result.
+            None => shard.read(|view| denied_in(view.machine, kind, name)).await?.unwrap_or(0),
+        };
+
+        let both = denied | current;
         require_tls(service, kind, name, both).await.map_err(ServiceError::not_applied)?;
         listed = Some(both);
     }
@@ -141,17 +146,26 @@ pub(crate) async fn repair_tls_policies(service: QueueService) {
     }
 }
 
-/// Leaves a directory alone that is stricter than a policy, because a change with an unknown
-/// outcome may still be applied.
+/// Copies the denials that the directory lacks or has not confirmed. A confirmed entry that is
+/// stricter than the policy stays, because a change with an unknown outcome may still be applied.
 async fn copy_missing_denials(leader: ShardLeader<'_>) -> ServiceResult<()> {
-    let mut names = leader.shard.with_machine(names_with_policy)?;
-    leader.service.router().directory()?.with_machine(|directory| {
-        let unconfirmed = directory.names_with_unconfirmed_tls(leader.shard.id());
-        names.extend(unconfirmed.map(|(kind, name)| (kind, name.to_owned())));
+    let shard = leader.shard.id();
+    let unconfirmed: Vec<_> = leader.service.router().directory()?.with_machine(|directory| {
+        let names = directory.names_with_unconfirmed_tls(shard);
+        names.map(|(kind, name)| (kind, name.to_owned())).collect()
     })?;
+    if !unconfirmed.is_empty() {
+        tracing::info!(
+            shard = shard.0,
+            names = unconfirmed.len(),
+            "telling the directory again which policies demand TLS; calls without TLS are slower meanwhile"
+        );
+    }
 
+    let mut names = leader.shard.with_machine(names_with_policy)?;
+    names.extend(unconfirmed);
     for (kind, name) in names {
-        if is_denial_missing(leader, kind, &name)? {
+        if needs_copy(leader, kind, &name)? {
             let _changing = leader.service.name_locks().of(&name).lock().await;
             Box::pin(copy_to_directory(leader, kind, &name)).await?;
         }
@@ -177,11 +191,14 @@ fn names_with_policy(machine: &QueueMachine) -> BTreeSet<(NameKind, String)> {
 }
 
 /// Whether the stored policy may deny something that the local directory does not list.
-fn is_denial_missing(leader: ShardLeader<'_>, kind: NameKind, name: &str) -> ServiceResult<bool> {
+fn needs_copy(leader: ShardLeader<'_>, kind: NameKind, name: &str) -> ServiceResult<bool> {
     let router = leader.service.router();
     let stored = leader.shard.with_machine(|machine| denied_in(machine, kind, name))?;
-    let listed = router.directory()?.with_machine(|machine| machine.needs_tls(kind, name))?;
-    if listed.is_some_and(|listed| stored.unwrap_or(0) & !listed == 0) {
+    let listed =
+        router.directory()?.with_machine(|machine| machine.denied_without_tls(kind, name))?;
+    if let Some(listed) = listed
+        && stored.unwrap_or(0) & !listed == 0
+    {
         return Ok(false);
     }
 
