@@ -1,7 +1,8 @@
 //! Checks the definitions of `tercet apply` without a node, by creating them in an empty state
 //! machine in memory. So the limits and the errors are those of a real shard.
 //!
-//! It cannot check what depends on the cluster: permissions, quotas, and the room that is left.
+//! It cannot check what depends on the cluster: permissions, access policies, quotas, and the room
+//! that is left.
 
 use bytes::Bytes;
 use tercet_machine::{FeatureLevel, Host, LogIndex, MemoryStore, ShardId, TimestampMs};
@@ -13,7 +14,9 @@ use tercet_queue_core::{
 use crate::service::convert::{TargetQueues, subscription_attributes, target_queues};
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::messages::cron::due_after;
-use crate::service::messages::schedules::{checked_schedule, never_due, schedule_command};
+use crate::service::messages::schedules::{
+    checked_schedule, message_for, never_due, schedule_command,
+};
 use crate::service::queues::admin::{
     assume_dead_letter_queue, attribute_changes, default_attributes, other_shard,
 };
@@ -99,11 +102,8 @@ impl ScratchShard {
         assume_dead_letter_queue(SHARD, &call.queue, &mut changes);
         let attributes = default_attributes(&call.queue).changed(changes);
 
-        match self.apply(&Command::CreateQueue {
-            name: call.queue.clone(),
-            attributes,
-            token: 0,
-        })? {
+        let creation = Command::CreateQueue { name: call.queue.clone(), attributes, token: 0 };
+        match self.apply(&creation)? {
             Reply::Created { queue } => Ok(queue),
             other => Err(other.into()),
         }
@@ -114,7 +114,8 @@ impl ScratchShard {
         let next = due_after(&given.cron, &given.time_zone, self.now, self.now)?;
         let next = next.ok_or_else(|| never_due(&given))?;
 
-        let (command, message) = schedule_command(name, queue, given, next, Creator::default())?;
+        let command = schedule_command(queue, given.clone(), next, Creator::default())?;
+        let message = message_for(name, given, next)?;
         self.host.machine().check_scheduled_size(queue, &message)?;
         self.apply(&command).map(drop)
     }

@@ -50,8 +50,8 @@ pub(crate) struct ApplyOptions {
     /// The file, or - for standard input.
     #[arg(long, short)]
     file: PathBuf,
-    /// Only check the file's values, and show the changes. Exits with 1 if there are any.
-    /// Permissions and quotas are checked when the changes are made.
+    /// Check the file's values and show the changes, but make none. Exits with 1 if there are
+    /// changes. Permissions, access policies and quotas are checked only when the changes are made.
     #[arg(long)]
     dry_run: bool,
     /// Also delete all queues, schedules, topics and subscriptions that the file does not name.
@@ -70,7 +70,7 @@ pub(crate) async fn apply(
     let wanted = read_file(&apply.file)?;
     let client = options.cluster.queue_client().await?;
     let changes = find_changes(&client, wanted.clone(), &apply.file, apply.prune).await?;
-    checks.check(&wanted, &changes).map_err(|refusal| Error::Other(refusal.to_string()))?;
+    checks.check(&wanted, &changes).map_err(Error::Cause)?;
 
     let reminders = wanted.queues.keys().map(|queue| crate::queue::note_overrides(&client, queue));
     stream::iter(reminders).buffered(CONCURRENT_READS).collect::<()>().await;

@@ -52,7 +52,7 @@ fn wire_schedule(service: &QueueService, schedule: &Schedule) -> ServiceResult<w
 }
 
 /// The message that a schedule of `queue` sends for the time `due`.
-fn message_for(
+pub(in crate::service) fn message_for(
     queue: &str,
     schedule: wire::Schedule,
     due: TimestampMs,
@@ -100,7 +100,10 @@ pub(in crate::service) async fn put_schedule_in(
     let next = find_due_time(leader.service, &call.queue, &given, now, now).await?;
     let next = next.ok_or_else(|| never_due(&given))?;
 
-    let (command, message) = schedule_command(&call.queue, queue, given, next, author.creator())?;
+    let command = schedule_command(queue, given.clone(), next, author.creator())?;
+    // The placeholders are shorter than what replaces them, so the size of a real message is
+    // checked too.
+    let message = message_for(&call.queue, given, next)?;
     shard.with_machine(|machine| machine.check_scheduled_size(queue, &message))??;
 
     leader.propose_change(RequestId::NONE, &command).await?;
@@ -130,16 +133,14 @@ pub(in crate::service) fn never_due(schedule: &wire::Schedule) -> ServiceError {
     ServiceRefusal::ScheduleInvalid.because(format!("{:?} is never due", schedule.cron))
 }
 
-/// The command that stores a schedule, and its first message. The caller must check the size of
-/// that message too, because the placeholders are shorter than what replaces them.
+/// The command that stores a schedule. Refuses: as [`Command::check_sizes`].
 pub(in crate::service) fn schedule_command(
-    queue_name: &str,
     queue: QueueId,
     given: wire::Schedule,
     next: TimestampMs,
     creator: Creator,
-) -> ServiceResult<(Command, NewMessage)> {
-    let wire::Schedule { name, cron, time_zone, body, attributes, group } = given.clone();
+) -> ServiceResult<Command> {
+    let wire::Schedule { name, cron, time_zone, body, attributes, group } = given;
     let (body, attribute_bytes) = stored_body(body, attributes);
     let schedule = Schedule {
         name,
@@ -160,7 +161,7 @@ pub(in crate::service) fn schedule_command(
 
     let command = Command::PutSchedule { queue, schedule };
     command.check_sizes()?;
-    Ok((command, message_for(queue_name, given, next)?))
+    Ok(command)
 }
 
 pub(in crate::service) async fn list_schedules_in(
