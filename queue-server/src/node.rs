@@ -150,8 +150,9 @@ impl Node {
         });
     }
 
-    /// Transfers this node's leaderships while its replica of the directory is halted. A leader
-    /// reads that replica for some calls, such as a publish, and would fail them for all nodes.
+    /// Transfers this node's leaderships while its replica of the directory is halted, and reclaims
+    /// them afterwards. A leader reads that replica for some calls, such as a publish, and would
+    /// fail them for all nodes.
     pub(crate) async fn watch_directory(self: Arc<Self>) {
         let mut was_halted = false;
         loop {
@@ -160,10 +161,7 @@ impl Node {
             let is_halted = self.directory().is_some_and(RaftGroup::is_halted);
             if is_halted && !was_halted {
                 tracing::warn!("the directory has halted here; handing over all other shards");
-            } else if was_halted && !is_halted {
-                self.replica.reclaim_leadership();
             }
-            was_halted = is_halted;
 
             for shard in self.shards() {
                 shard.decline_leadership(is_halted);
@@ -172,6 +170,12 @@ impl Node {
                     let _ = self.replica.transfer_leader(shard.id(), None).await;
                 }
             }
+
+            if was_halted && !is_halted {
+                tracing::info!("the directory is repaired here; reclaiming the other shards");
+                self.replica.reclaim_leadership();
+            }
+            was_halted = is_halted;
         }
     }
 

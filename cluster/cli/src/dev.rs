@@ -203,7 +203,7 @@ fn print_endpoints(directory: &ClusterDir, cluster: &ClusterFile) {
     if directory.authority().exists() && !is_open {
         output::out(&format!(
             "SQS, SNS and the console need a client certificate, such as that in {}.\n\
-             A cluster with --keys does without one if you start it with --queue-flag=--tls-open=http.",
+             To use key pairs instead, start a new cluster with --keys --queue-flag=--tls-open=http.",
             directory.operator_certs().display()
         ));
     }

@@ -143,7 +143,7 @@ pub(crate) struct Hello {
     /// The sender of the request is a voter.
     #[bilrost(2)]
     pub is_voter: bool,
-    /// The responding node must not be made the leader, for example because it is drained.
+    /// The responding node should lead only if no other can, for example because it is drained.
     #[bilrost(3)]
     pub declines_leadership: bool,
     /// The highest index that the sender of the request has acknowledged. Only a leader sets it.

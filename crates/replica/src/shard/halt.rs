@@ -105,7 +105,8 @@ async fn transfer_halted_leadership<M: Machine>(shard: &RaftGroup<M>, halted: &H
     let candidates =
         hello_members(shard).await.into_iter().filter_map(|(node, hello)| Some((hello?, node)));
     let candidates = candidates.filter(|(hello, node)| {
-        // A member that has halted for damage would be no better than this one.
+        // A damaged member that also declines would be no better than this one. One with only
+        // latent damage can still lead.
         let has_same_fault = is_damaged && hello.is_damaged && hello.declines_leadership;
         let can_apply = hello.applied >= index.0 || hello.max_feature_level > max_feature_level;
         can_apply && !has_same_fault && check_caught_up(shard, *node).is_ok()

@@ -354,9 +354,9 @@ impl Receive {
         if request != RequestId::NONE
             && let Some(Reply::Received { mut deliveries, .. }) = shard.cached_reply(request)
         {
-            let leased =
-                shard.with_machine(|machine| deliveries.retain(|it| machine.has_lease(queue, it)));
-            leased.map_err(|error| ServiceError::from(error).after_change())?;
+            shard
+                .with_machine(|machine| deliveries.retain(|it| machine.has_lease(queue, it)))
+                .map_err(|error| ServiceError::from(error).after_change())?;
             return Box::pin(read_messages(leader, queue, &deliveries)).await;
         }
 
