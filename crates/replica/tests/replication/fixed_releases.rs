@@ -18,7 +18,7 @@ type Cluster = SimulatedCluster<Register>;
 const SETTLE_TIME: Duration = Duration::from_secs(12);
 
 /// Starts three members and a spare node. Returns the cluster and its leader.
-async fn start() -> (Cluster, u64) {
+pub(crate) async fn start() -> (Cluster, u64) {
     let outbox_network = Arc::new(OutboxNetwork::new(1));
     let spec = ClusterSpec { shard: ShardId(1), seed: 1, members: 3, spares: 1, outbox_network };
     let cluster = Cluster::start_with(spec).await.expect("the cluster starts");
@@ -27,14 +27,14 @@ async fn start() -> (Cluster, u64) {
 }
 
 /// Waits until nothing changes any more, and returns the leader.
-async fn settle(cluster: &Cluster) -> u64 {
+pub(crate) async fn settle(cluster: &Cluster) -> u64 {
     sleep(SETTLE_TIME).await;
     cluster.leader().expect("a leader is elected")
 }
 
 /// Proposes on the leader. If the command is acknowledged, returns the number of commands that the
 /// shard has applied.
-async fn propose(cluster: &Cluster, command: &Command) -> Option<u64> {
+pub(crate) async fn propose(cluster: &Cluster, command: &Command) -> Option<u64> {
     let leader = cluster.shard(cluster.leader()?)?;
     Some(leader.propose(RequestId::NONE, command).await.ok()?.reply.total)
 }
@@ -49,7 +49,7 @@ async fn restart(cluster: &Cluster, nodes: &[u64]) {
 }
 
 /// Starts a cluster in which all members are halted at the same entry. Returns it and its leader.
-async fn start_halted() -> (Cluster, u64) {
+pub(crate) async fn start_halted() -> (Cluster, u64) {
     let (cluster, _) = start().await;
     APPLIES_LEFT.set(0);
     assert_eq!(propose(&cluster, &Command::PanicsAfterLimit).await, None);

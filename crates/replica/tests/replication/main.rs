@@ -16,6 +16,7 @@ mod disk_faults;
 mod export;
 mod failover;
 mod fixed_releases;
+mod halted_leaders;
 mod halted_shards;
 mod idle;
 mod loopback;

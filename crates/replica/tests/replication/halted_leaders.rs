@@ -1,0 +1,45 @@
+//! The choice of a successor while a replica is halted. The tests run in simulated time.
+
+use tercet_replica::ShardError;
+use tercet_replica::simulation::SimulatedCluster;
+
+use crate::fixed_releases::{propose, settle, start, start_halted};
+use crate::loopback::write;
+use crate::register::{APPLIES_LEFT, Command, Register};
+
+/// The followers of `leader`. If they are equally good, a halted leader chooses the second.
+const fn followers(leader: u64) -> [u64; 2] {
+    match leader {
+        1 => [2, 3],
+        2 => [1, 3],
+        _ => [1, 2],
+    }
+}
+
+/// Halts the leader at an entry that both followers apply.
+async fn halt_leader(cluster: &SimulatedCluster<Register>) {
+    APPLIES_LEFT.set(0);
+    assert_eq!(propose(cluster, &Command::PanicsAfterLimit).await, None);
+
+    // The followers learn of the commit only after the delay of the network.
+    APPLIES_LEFT.set(2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn halted_leader_prefers_a_member_that_does_not_decline() {
+    let (cluster, leader) = start().await;
+    let [willing, declining] = followers(leader);
+    cluster.shard(declining).expect("the node runs").decline_leadership(true);
+
+    halt_leader(&cluster).await;
+    assert_eq!(settle(&cluster).await, willing);
+    assert_eq!(propose(&cluster, &write(1, 1)).await, Some(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn halted_member_is_no_default_successor() {
+    let (cluster, leader) = start_halted().await;
+
+    let transferred = cluster.transfer_leader(leader).await;
+    assert!(matches!(transferred, Err(ShardError::NoSuccessor)), "{transferred:?}");
+}
