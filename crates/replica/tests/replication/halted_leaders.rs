@@ -43,3 +43,15 @@ async fn halted_member_is_no_default_successor() {
     let transferred = cluster.transfer_leader(leader).await;
     assert!(matches!(transferred, Err(ShardError::NoSuccessor)), "{transferred:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn halted_leader_skips_a_member_with_a_sick_disk() {
+    let (cluster, leader) = start().await;
+    let [healthy, sick] = followers(leader);
+    cluster.fill_disk(sick);
+    assert_eq!(settle(&cluster).await, leader);
+
+    halt_leader(&cluster).await;
+    assert_eq!(settle(&cluster).await, healthy);
+    assert_eq!(propose(&cluster, &write(1, 1)).await, Some(2));
+}
