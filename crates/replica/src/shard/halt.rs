@@ -109,7 +109,9 @@ async fn transfer_halted_leadership<M: Machine>(shard: &RaftGroup<M>, halted: &H
         // latent damage can still lead.
         let has_same_fault = is_damaged && hello.is_damaged && hello.declines_leadership;
         let can_apply = hello.applied >= index.0 || hello.max_feature_level > max_feature_level;
-        can_apply && !has_same_fault && check_caught_up(shard, *node).is_ok()
+        // A transfer to a member with a worse disk is refused, and would be tried for ever.
+        let has_worse_disk = shard.0.health.of_peer(*node) > shard.0.health.own();
+        can_apply && !has_same_fault && !has_worse_disk && check_caught_up(shard, *node).is_ok()
     });
 
     // A member that declines comes last. It may have the only intact copy.
