@@ -320,6 +320,34 @@ fn a_node_with_a_damaged_directory_hands_its_shards_over() {
 }
 
 #[test]
+fn a_node_reclaims_its_shards_when_its_directory_is_repaired() {
+    assert_holds(1, |seed| {
+        run_world(seed, String::new(), async move |world| {
+            let cluster =
+                Cluster::start(&world, ClusterPlan::quiet(Server::Queue, 1, Duration::ZERO));
+            cluster.wait_until_healthy().await.expect("the cluster starts");
+            // By then the preferred leader leads, and has ended the claim that follows its start.
+            sleep(Duration::from_secs(10)).await;
+            let (node, _) = cluster.status().await.leader(1).expect("a leader");
+
+            cluster.inject(Fault::Disk { node, fault: DiskFault::DamagedRows(ShardId::DIRECTORY) });
+            sleep(Duration::from_secs(10)).await;
+            let (successor, _) = cluster.status().await.leader(1).expect("a leader");
+            assert_ne!(successor, node, "the node keeps its shard");
+
+            cluster.heal_all();
+            cluster.wait_until_healthy().await.expect("the directory is repaired");
+            let leads_again = async || {
+                let (leader, _) = cluster.status().await.leader(1)?;
+                (leader == node).then_some(())
+            };
+            world.wait_for(leads_again).await.expect("the node leads its shard again");
+            Summary::default()
+        })
+    });
+}
+
+#[test]
 fn a_leader_with_damaged_rows_passes_its_calls_on_until_it_is_repaired() {
     for shard in [1, 2] {
         let damage_leader = async move |cluster: &Cluster| {
