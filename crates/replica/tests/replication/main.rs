@@ -24,6 +24,7 @@ mod loopback;
 mod lost_data_dir;
 mod non_member;
 mod outbox;
+mod proposer;
 mod recovery;
 mod register;
 mod rejoin_check;
