@@ -102,6 +102,8 @@ fn cross_site_requests_can_neither_read_nor_change_anything() {
     for (target, status) in [
         ("/console?code=1&state=2", "200"),
         ("/console?X-Amz-Algorithm=AWS4-HMAC-SHA256&Action=PurgeQueue&QueueUrl=q", "403"),
+        ("/console/", "308"),
+        ("/console/?code=1&state=2", "403"),
         ("/?Action=PurgeQueue&QueueUrl=q", "403"),
     ] {
         let marks = "sec-fetch-site: cross-site\r\nsec-fetch-mode: navigate";

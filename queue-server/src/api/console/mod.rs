@@ -34,7 +34,7 @@ use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderValue, header};
 use axum::middleware::{Next, from_fn_with_state, map_response};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::{get, post};
 
 pub(crate) use self::request::Console;
@@ -89,6 +89,8 @@ impl Console {
 
         Router::new()
             .route("/console", get(async || assets::page()))
+            // The query is dropped: only `/console` may get one from another site.
+            .route("/console/", get(async || Redirect::permanent("/console")))
             .route("/console/{file}", get(async |Path(file): Path<String>| assets::file(&file)))
             .route(
                 "/console/vendor/{file}",
@@ -168,6 +170,17 @@ mod tests {
         let federation = Federation::new(&[], Arc::clone(&keys)).expect("there is no issuer");
         let console = Console::new(node.service.clone(), keys, &node.config);
         tercet_net::route(&console.router(Arc::new(federation)), request).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_trailing_slash_leads_to_the_page() {
+        let (node, _) = TestNode::starting();
+        for target in ["/console/", "/console/?code=1&state=2"] {
+            let request = http::Request::get(target).body(Body::empty());
+            let response = response_of(&node, request.expect("a request")).await;
+            assert_eq!(response.status(), StatusCode::PERMANENT_REDIRECT, "{target}");
+            assert_eq!(response.headers()[header::LOCATION], "/console", "{target}");
+        }
     }
 
     #[tokio::test(flavor = "multi_thread")]
