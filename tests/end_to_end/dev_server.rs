@@ -152,6 +152,8 @@ fn a_web_page_is_refused_unless_cors_names_its_origin() {
         (CMQ_SEND, "Sec-Fetch-Site: cross-site", " 403"),
         (CMQ_SEND, "User-Agent: Mozilla/5.0", " 403"),
         (CMQ_SEND, "Origin: http://localhost:3001", " 403"),
+        ("/console?X-Amz-Algorithm=a&Action=PurgeQueue", "User-Agent: Mozilla/5.0", " 403"),
+        ("/console/api/queues?search=", "User-Agent: Mozilla/5.0", " 200"),
         ("/console/api/queues", "Host: evil.example", " 403"),
         (CMQ_SEND, "Origin: http://localhost:3000", " 200"),
     ] {
