@@ -151,12 +151,14 @@ impl Guard {
 
         // A page can choose its `User-Agent`, but not its `Origin`.
         let is_browser = header_text(request, "user-agent").starts_with("Mozilla/") || has_origin;
+        // SQS takes a signed request on any path.
+        let is_for_console = path.starts_with("/console") && !Sqs::recognizes(request);
         // A browser marks the request for an image as cross-site only for `localhost` and for TLS.
         let may_be_image = is_browser
             && header_text(request, "sec-fetch-site").is_empty()
             && !is_post
             && request.uri().query().is_some()
-            && !path.starts_with("/console");
+            && !is_for_console;
         if foreign_site(request) || may_be_image {
             return Some("a web page may call this server only if --cors names its origin");
         }
