@@ -409,6 +409,8 @@ fn a_file_with_a_value_that_the_server_refuses_fails_its_dry_run_and_changes_not
         ("queues.q.schedules.s = { cron = 'often', body = 'b' }", "schedule s of queue q"),
         ("queues.old.schedules.s = { cron = '0 0 31 2 *', body = 'b' }", "schedule s of queue old"),
         (too_large.as_str(), "schedule s of queue q"),
+        ("queues.q.metadata.'sqs:Policy' = '{'", "queue q"),
+        ("topics.t.metadata.'sns:Policy' = '[]'", "topic t"),
         ("topics.t.retention = '1s'", "topic t"),
         ("topics.old.retention = '1s'", "topic old"),
         ("topics.t.subscriptions.s.url = 'ftp://localhost'", "subscription s of topic t"),
@@ -439,6 +441,60 @@ fn a_file_with_a_value_that_the_server_refuses_fails_its_dry_run_and_changes_not
     let allowing = refusing.replace("denyAll", "allowAll");
     let (code, output) = apply(&format!("{allowing}\n{source}"), &[]);
     assert_eq!(code, Some(0), "{output}");
+}
+
+#[test]
+fn the_dry_run_of_a_subscription_agrees_with_its_change() {
+    let server = DevServer::start(&["--queue", "qa", "--queue", "qb", "--queue", "gone"]);
+    let directory = temp_dir();
+    let file = directory.path().join("topics.toml");
+    let apply = |subscriptions: &str, flags: &[&str]| {
+        let text = format!("[topics.t.subscriptions]\n{subscriptions}");
+        std::fs::write(&file, text).expect("write the file");
+        let path = file.to_str().expect("the path is UTF-8");
+        let output = server.run(&[&["apply", "-f", path], flags].concat());
+        (output.status.code(), output_text(&output))
+    };
+    let large = "x".repeat(9_000);
+    let existing = format!(
+        "a = {{ queue = 'qa', metadata.one = '{large}' }}\nb.queue = 'qb'\n\
+         c = {{ queue = 'gone', format = 'cmq' }}"
+    );
+    assert_eq!(apply(&existing, &[]).0, Some(0));
+    assert!(server.run(&["queue", "delete", "gone", "--yes"]).status.success());
+
+    // The subscriptions of the file, and what the refusal says.
+    let more_metadata = format!("a = {{ queue = 'qa', metadata.two = '{large}' }}");
+    for (text, reason) in [
+        ("a.queue = 'qb'", "same endpoint as subscription b"),
+        ("a.queue = 'qb'\nb.queue = 'qa'", "same endpoint as subscription b"),
+        (more_metadata.as_str(), "metadata"),
+    ] {
+        let (code, output) = apply(text, &["--dry-run"]);
+        assert!(matches!(code, Some(2 | 3)) && output.contains(reason), "{reason}: {output}");
+    }
+
+    for text in [
+        "c = { queue = 'gone', format = 'cmq', filters = ['x'] }",
+        "a.url = 'http://localhost:9'\nb.queue = 'qa'",
+    ] {
+        let (code, output) = apply(text, &[]);
+        assert_eq!(code, Some(0), "{text}: {output}");
+    }
+}
+
+#[cfg(feature = "slow")]
+#[test]
+fn a_node_that_starts_without_a_majority_says_so() {
+    let cluster = LocalCluster::start();
+    for node in ["1", "2", "3"] {
+        cluster.run_ok(&["dev", "kill", node]);
+    }
+
+    let started = cluster.run(&["dev", "start", "3"]);
+    assert_eq!(started.status.code(), Some(1), "{started:?}");
+    assert!(output_text(&started).contains("tercet recover"), "{started:?}");
+    cluster.run_ok(&["dev", "start", "2"]);
 }
 
 #[cfg(feature = "slow")]

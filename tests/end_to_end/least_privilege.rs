@@ -209,6 +209,38 @@ fn health_warns_of_an_issuer_whose_keys_cannot_be_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_long_poll_without_tls_gets_no_message_after_the_policy_has_begun_to_deny_it() {
+    let node = start_with(&["queue create q"]);
+    let team = Team::new(&node, &["q=receive"]);
+    let poll = json!({"QueueUrl": "http://h/000000000000/q", "WaitTimeSeconds": 20});
+
+    let deny_and_send = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let policy = tls_policy("sqs:ReceiveMessage");
+        operate_line(&node, &format!("queue update q --metadata sqs:Policy={policy}"));
+        operate_line(&node, "queue send q secret");
+    };
+    let (polled, ()) = tokio::join!(team.sqs("ReceiveMessage", poll), deny_and_send);
+
+    assert!(polled.body.contains("without TLS"), "{polled:?}");
+    wait_until("the message is back", || visible(&node, "q") == 1);
+}
+
+#[test]
+fn a_policy_that_would_protect_nothing_by_mistake_is_refused() {
+    let node = start_with(&["queue create q"]);
+    let team = Team::new(&node, &["*=manage"]);
+    let whole = tls_policy("sqs:*");
+    let statement = whole.parse::<Value>().expect("JSON")["Statement"][0].clone();
+
+    for policy in [statement.to_string(), json!([statement]).to_string(), whole[..40].to_owned()] {
+        for command in ["queue create new", "queue update q"] {
+            team.is_refused(&format!("{command} --metadata sqs:Policy={policy}"), "Statement");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_policy_is_enforced_although_other_changes_run_beside_it() {
     let node = start_with(&[]);
     let team = Team::new(&node, &["*=manage,send"]);
