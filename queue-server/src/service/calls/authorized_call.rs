@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use tercet_net::InFlight;
 use tercet_proto::Message;
+use tercet_queue_core::NameKind;
 use tercet_queue_directory::Permission;
 use tercet_telemetry::{AuditKind, FailedCall};
 
@@ -12,6 +13,7 @@ use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::{ALL, RequiredPermission};
 use crate::service::parts::call_log;
 use crate::service::parts::load_shedding::CountedCall;
+use crate::service::queues::transport_policy::{is_exempt, listed_denials, refuse_if_denied};
 use crate::service::state::QueueService;
 use crate::service::{
     AuditEntry, Caller, ServiceError, ServiceOperation, ServiceRefusal, ServiceResult,
@@ -128,18 +130,30 @@ impl<'a> AuthorizedCall<'a> {
         result
     }
 
-    /// A key pair may be revoked, expire or lose its grant while a poll waits, and must not get the
-    /// messages that were sent after that.
+    /// While a poll waits, its key pair may be revoked, expire or lose its grant, and the queue may
+    /// begin to demand TLS. It must not get the messages that were sent after that.
     fn authorize_again<O: ServiceOperation>(&self, reply: O::Reply) -> ServiceResult<O::Reply> {
         let Some(Access { permission, name }) = &self.access else { return Ok(reply) };
 
-        match self.caller.authorize(self.operation, &RequiredPermission::one(*permission, name)) {
+        match self.check_access(*permission, name) {
             Err(denial @ ServiceError::Refused { .. }) => {
                 O::take_back(reply, self.service, name.clone());
                 Err(denial)
             }
             _ => Ok(reply),
         }
+    }
+
+    /// Checks the access to a queue by what this node knows now. Refuses: `KeyWrong`,
+    /// `PermissionDenied`.
+    fn check_access(&self, permission: Permission, queue: &str) -> ServiceResult<()> {
+        self.caller.authorize(self.operation, &RequiredPermission::one(permission, queue))?;
+        if is_exempt(self.caller, permission) {
+            return Ok(());
+        }
+
+        let denied = listed_denials(self.service, NameKind::Queue, queue)?.unwrap_or(0);
+        refuse_if_denied(self.caller, self.operation, permission, queue, denied)
     }
 
     /// Records the end of the call. A denial by a quota goes to the audit log, whatever the call.

@@ -7,22 +7,21 @@ use tercet_proto::queue::v1::*;
 use tercet_proto::rpc::RequestMessage;
 use tercet_queue_core::{NameKind, Refusal};
 use tercet_queue_directory::Permission;
-use tercet_telemetry::AuditKind;
 
 use super::request_ids::bind_request_id;
-use crate::service::access::audit_log::{Audit, AuditEntry};
+use crate::service::access::audit_log::Audit;
 use crate::service::access::caller::{Caller, DEV_CALLER, Origin};
 use crate::service::access::permissions::{ALL, RequiredPermission};
 use crate::service::calls::authorized_call::AuthorizedCall;
 use crate::service::cluster::backups;
-use crate::service::error::{ServiceRefusal, ServiceResult};
+use crate::service::error::ServiceResult;
 use crate::service::leader::forwarding::{direct_shard, with_deadline};
 use crate::service::leader::leader_call::LeaderCall;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::parts::call_log::CURRENT_CALL;
 use crate::service::parts::load_shedding::{CallClass, CountedCall};
 use crate::service::queues::admin::create_queue;
-use crate::service::queues::transport_policy::denied_without_tls;
+use crate::service::queues::transport_policy::{denied_without_tls, is_exempt, refuse_if_denied};
 use crate::service::state::QueueService;
 
 /// A request that any protocol may make with [`QueueService::call`].
@@ -199,8 +198,8 @@ impl QueueService {
         Ok(())
     }
 
-    /// Refuses a call without TLS if the policy of its queue or topic denies that. Whoever manages
-    /// the whole cluster can still manage it. Refuses: `PermissionDenied`.
+    /// Refuses a call without TLS if the policy of its queue or topic denies that. Refuses:
+    /// `PermissionDenied`.
     pub(crate) async fn check_transport(
         &self,
         caller: &Caller,
@@ -209,24 +208,12 @@ impl QueueService {
         permission: Permission,
         name: &str,
     ) -> ServiceResult<()> {
-        if caller.origin.has_tls || !caller.has_key() {
+        if is_exempt(caller, permission) {
             return Ok(());
         }
 
-        let is_about_settings = matches!(permission, Permission::Read | Permission::Manage);
-        if is_about_settings && caller.may(Permission::Manage, ALL) {
-            return Ok(());
-        }
-
-        if denied_without_tls(self, kind, name).await? & permission as u8 == 0 {
-            return Ok(());
-        }
-
-        let denial = ServiceRefusal::PermissionDenied.because(format!(
-            "the policy of {name} denies this call without TLS; connect with https"
-        ));
-        AuditEntry::new(caller, operation, name, AuditKind::Failure).finish(Some(&denial));
-        Err(denial)
+        let denied = denied_without_tls(self, kind, name).await?;
+        refuse_if_denied(caller, operation, permission, name, denied)
     }
 
     /// Counts a call for the queue or topic `name` as running, unless it will only wait for a

@@ -14,11 +14,15 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use tercet_proto::queue::v1::{GetQueueRequest, GetTopicRequest};
 use tercet_queue_core::{NameKind, QueueMachine, is_queue_name, is_topic_name};
-use tercet_queue_directory::DirectoryCommand;
+use tercet_queue_directory::{DirectoryCommand, Permission};
+use tercet_telemetry::AuditKind;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use crate::config::Protection;
+use crate::service::access::audit_log::AuditEntry;
+use crate::service::access::caller::Caller;
+use crate::service::access::permissions::ALL;
 use crate::service::access::resource_policy::{Denials, policy_key};
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::at_leader;
@@ -29,6 +33,48 @@ use crate::service::state::QueueService;
 /// How often a leader compares the policies of its shard with the directory.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Whether no policy can deny this caller a `permission`. Whoever manages the whole cluster can
+/// still manage each queue and topic.
+pub(in crate::service) fn is_exempt(caller: &Caller, permission: Permission) -> bool {
+    if caller.origin.has_tls || !caller.has_key() {
+        return true;
+    }
+
+    let is_about_settings = matches!(permission, Permission::Read | Permission::Manage);
+    is_about_settings && caller.may(Permission::Manage, ALL)
+}
+
+/// Refuses a call with `PermissionDenied`, and audits that, if its `permission` is in the bit set
+/// `denied`.
+pub(in crate::service) fn refuse_if_denied(
+    caller: &Caller,
+    operation: &str,
+    permission: Permission,
+    name: &str,
+    denied: u8,
+) -> ServiceResult<()> {
+    if denied & permission as u8 == 0 {
+        return Ok(());
+    }
+
+    let denial = ServiceRefusal::PermissionDenied
+        .because(format!("the policy of {name} denies this call without TLS; connect with TLS"));
+    AuditEntry::new(caller, operation, name, AuditKind::Failure).finish(Some(&denial));
+    Err(denial)
+}
+
+/// What the local directory denies without TLS, as a bit set. Returns `None` if it does not know.
+///
+/// Fails if the directory cannot be read.
+pub(in crate::service) fn listed_denials(
+    service: &QueueService,
+    kind: NameKind,
+    name: &str,
+) -> ServiceResult<Option<u8>> {
+    let Some(directory) = service.node().directory() else { return Ok(Some(0)) };
+    Ok(directory.with_machine(|machine| machine.denied_without_tls(kind, name))?)
+}
+
 /// The permissions on a queue or topic that only calls with TLS may use, as a bit set.
 ///
 /// Errors: `NotApplied` if the local directory does not know them, and the shard does not answer.
@@ -37,9 +83,7 @@ pub(in crate::service) async fn denied_without_tls(
     kind: NameKind,
     name: &str,
 ) -> ServiceResult<u8> {
-    let Some(directory) = service.node().directory() else { return Ok(0) };
-
-    match directory.with_machine(|machine| machine.denied_without_tls(kind, name))? {
+    match listed_denials(service, kind, name)? {
         Some(listed) => Ok(listed),
         // Boxed, so that the future of a call stays small.
         None => read_from_shard(service, kind, name).boxed().await,
