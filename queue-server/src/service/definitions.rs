@@ -8,7 +8,8 @@ use bytes::Bytes;
 use tercet_machine::{FeatureLevel, Host, LogIndex, MemoryStore, ShardId, TimestampMs};
 use tercet_proto::queue::v1::{CreateQueueRequest, CreateTopicRequest, Schedule, SubscribeRequest};
 use tercet_queue_core::{
-    Command, Creator, EncryptedSecret, QueueAddress, QueueId, QueueMachine, Reply, TopicCommand,
+    Command, Creator, EncryptedSecret, NameKind, QueueAddress, QueueId, QueueMachine, Reply,
+    TopicCommand,
 };
 
 use crate::service::convert::{TargetQueues, subscription_attributes, target_queues};
@@ -20,6 +21,7 @@ use crate::service::messages::schedules::{
 use crate::service::queues::admin::{
     assume_dead_letter_queue, attribute_changes, default_attributes, other_shard,
 };
+use crate::service::queues::transport_policy::denials_among;
 use crate::service::topics::admin::requested_attributes;
 use crate::service::topics::subscriber_limits::invalid_policy;
 use crate::service::topics::subscriptions::checked_subscription;
@@ -101,6 +103,7 @@ impl ScratchShard {
         let mut changes = attribute_changes(call.attributes.as_ref(), Creator::default())?;
         assume_dead_letter_queue(SHARD, &call.queue, &mut changes);
         let attributes = default_attributes(&call.queue).changed(changes);
+        denials_among(NameKind::Queue, attributes.metadata.entries())?;
 
         let creation = Command::CreateQueue { name: call.queue.clone(), attributes, token: 0 };
         match self.apply(&creation)? {
@@ -122,6 +125,8 @@ impl ScratchShard {
 
     fn create_topic(&mut self, call: &CreateTopicRequest) -> ServiceResult<()> {
         let attributes = requested_attributes(call)?;
+        denials_among(NameKind::Topic, attributes.metadata.entries())?;
+
         let creation = TopicCommand::Create { name: call.topic.clone(), attributes, token: 0 };
         self.apply(&Command::Topic(creation)).map(drop)
     }

@@ -61,6 +61,15 @@ impl Denials {
     }
 }
 
+/// Whether a text is no policy: it is not a JSON object, or is a bare statement. An empty text
+/// stands for no policy, and is not malformed.
+pub(in crate::service) fn is_malformed(policy: &str) -> bool {
+    match serde_json::from_str(policy) {
+        Ok(Value::Object(members)) => members.contains_key("Effect"),
+        _ => !policy.is_empty(),
+    }
+}
+
 fn is_denial(statement: &Value) -> bool {
     statement["Effect"].as_str().is_some_and(|effect| effect.eq_ignore_ascii_case("Deny"))
 }

@@ -23,7 +23,7 @@ use crate::config::Protection;
 use crate::service::access::audit_log::AuditEntry;
 use crate::service::access::caller::Caller;
 use crate::service::access::permissions::ALL;
-use crate::service::access::resource_policy::{Denials, policy_key};
+use crate::service::access::resource_policy::{Denials, is_malformed, policy_key};
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::shard_leader::ShardLeader;
@@ -297,20 +297,35 @@ async fn require_tls(
 
 /// What the policy among these entries of the metadata denies without TLS, as a bit set.
 ///
-/// Refuses a policy with another `Deny`, unless the node ignores those.
+/// Refuses a malformed policy, and one with another `Deny`, unless the node ignores those.
 pub(in crate::service) fn denied_by<'a>(
     service: &QueueService,
     kind: NameKind,
     metadata: impl IntoIterator<Item = (&'a String, &'a String)>,
 ) -> ServiceResult<u8> {
-    let policy = metadata.into_iter().find(|(key, _)| *key == policy_key(kind));
-    let denials = policy.map(|(_, policy)| Denials::of(policy)).unwrap_or_default();
-
+    let denials = denials_among(kind, metadata)?;
     if denials.has_others && !service.node().ignored_protections.contains(&Protection::DenyPolicy) {
         let reason = "Tercet enforces no Deny statement but the one for aws:SecureTransport false";
         return Err(ServiceRefusal::FieldUnusable.because(reason));
     }
     Ok(denials.without_tls)
+}
+
+/// The denials of the policy among these entries of the metadata. Refuses: `FieldUnusable` if it is
+/// malformed, because its author may rely on a `Deny` in it.
+pub(in crate::service) fn denials_among<'a>(
+    kind: NameKind,
+    metadata: impl IntoIterator<Item = (&'a String, &'a String)>,
+) -> ServiceResult<Denials> {
+    let Some((_, policy)) = metadata.into_iter().find(|(key, _)| *key == policy_key(kind)) else {
+        return Ok(Denials::default());
+    };
+
+    if is_malformed(policy) {
+        let reason = r#"a policy must be a JSON object like {"Statement": [...]}"#;
+        return Err(ServiceRefusal::FieldUnusable.because(reason));
+    }
+    Ok(Denials::of(policy))
 }
 
 /// What the stored policy of a queue or topic denies without TLS, as a bit set. Returns `None` if
