@@ -1,6 +1,6 @@
 //! Finds the values in a file that the server would refuse, before any change is made.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use tercet_proto::queue::v1::{CreateQueueRequest, CreateTopicRequest, Schedule, SubscribeRequest};
 
@@ -13,74 +13,85 @@ use crate::error::Cause;
 pub struct DefinitionChecks {
     /// Checks a queue and some of its schedules.
     pub queue: fn(&CreateQueueRequest, Vec<Schedule>) -> Result<(), Cause>,
-    /// Checks a topic and its subscriptions.
+    /// Checks a topic and some of its subscriptions.
     pub topic: fn(&CreateTopicRequest, Vec<SubscribeRequest>) -> Result<(), Cause>,
 }
 
 impl DefinitionChecks {
-    /// Checks the queues and topics of `wanted` that the changes touch.
+    /// Checks what the changes create or update. If only a schedule or a subscription changes, its
+    /// queue or topic is taken from `wanted`.
     ///
-    /// A schedule that stays as it is can no longer be created if its last due time has passed. So
-    /// only the changed ones are checked.
+    /// What stays as it is may no longer be valid, such as a schedule after its last due time.
     pub(super) fn check(self, wanted: &Definitions, changes: &[Change]) -> Result<(), Cause> {
-        let mut queues: BTreeMap<&String, Vec<Schedule>> = BTreeMap::new();
-        let mut topics = BTreeSet::new();
+        self.check_queues(wanted, changes)?;
+        self.check_topics(wanted, changes)
+    }
+
+    fn check_queues(self, wanted: &Definitions, changes: &[Change]) -> Result<(), Cause> {
+        let mut queues: BTreeMap<&String, (QueueDefinition, Vec<Schedule>)> = BTreeMap::new();
         for change in changes {
             match change {
-                Change::Queue(name, _) => {
-                    queues.entry(name).or_default();
+                Change::Queue(name, Transition { after: Some(after), .. }) => {
+                    queues.entry(name).or_default().0 = after.clone();
                 }
-                Change::Schedule { queue, name, transition: Transition { after, .. } } => {
-                    if let Some(after) = after {
-                        queues.entry(queue).or_default().push(after.schedule(name));
-                    }
+                Change::Schedule {
+                    queue,
+                    name,
+                    transition: Transition { after: Some(after), .. },
+                } => {
+                    let (_, schedules) = queues.entry(queue).or_insert_with(|| {
+                        (wanted.queues[queue].clone().completed(queue), Vec::new())
+                    });
+                    schedules.push(after.schedule(name));
                 }
-                Change::Topic(topic, _) | Change::Subscription { topic, .. } => {
-                    topics.insert(topic);
-                }
+                _ => {}
             }
         }
 
-        // What `wanted` lacks is deleted.
-        for (name, schedules) in queues {
-            if let Some(queue) = wanted.queues.get(name) {
-                self.check_queue(name, queue, schedules)?;
-            }
-        }
-        for name in topics {
-            if let Some(topic) = wanted.topics.get(name) {
-                self.check_topic(name, topic)?;
-            }
+        for (name, (queue, schedules)) in queues {
+            let attributes = Some(queue.attributes());
+            let creation = CreateQueueRequest { request: None, queue: name.clone(), attributes };
+            (self.queue)(&creation, schedules)?;
         }
         Ok(())
     }
 
-    fn check_queue(
-        self,
-        name: &str,
-        queue: &QueueDefinition,
-        schedules: Vec<Schedule>,
-    ) -> Result<(), Cause> {
-        let attributes = Some(queue.clone().completed(name).attributes());
-        let creation = CreateQueueRequest { request: None, queue: name.to_owned(), attributes };
-        (self.queue)(&creation, schedules)
-    }
+    fn check_topics(self, wanted: &Definitions, changes: &[Change]) -> Result<(), Cause> {
+        let mut topics: BTreeMap<&String, (&TopicDefinition, Vec<SubscribeRequest>)> =
+            BTreeMap::new();
+        for change in changes {
+            match change {
+                // The change of a topic precedes those of its subscriptions.
+                Change::Topic(name, Transition { after: Some(after), .. }) => {
+                    topics.insert(name, (after, Vec::new()));
+                }
+                Change::Subscription {
+                    topic,
+                    name,
+                    transition: Transition { after: Some(after), .. },
+                } => {
+                    let (_, subscriptions) =
+                        topics.entry(topic).or_insert_with(|| (&wanted.topics[topic], Vec::new()));
+                    subscriptions.push(SubscribeRequest {
+                        request: None,
+                        topic: topic.clone(),
+                        name: name.clone(),
+                        subscription: Some(after.subscription()),
+                    });
+                }
+                _ => {}
+            }
+        }
 
-    fn check_topic(self, name: &str, topic: &TopicDefinition) -> Result<(), Cause> {
-        let creation = CreateTopicRequest {
-            request: None,
-            topic: name.to_owned(),
-            filter: topic.filter_kind().into(),
-            attributes: Some(topic.attributes()),
-        };
-
-        let subscriptions =
-            topic.subscriptions.iter().map(|(own_name, definition)| SubscribeRequest {
+        for (name, (topic, subscriptions)) in topics {
+            let creation = CreateTopicRequest {
                 request: None,
-                topic: name.to_owned(),
-                name: own_name.clone(),
-                subscription: Some(definition.clone().completed().subscription()),
-            });
-        (self.topic)(&creation, subscriptions.collect())
+                topic: name.clone(),
+                filter: topic.filter_kind().into(),
+                attributes: Some(topic.attributes()),
+            };
+            (self.topic)(&creation, subscriptions)?;
+        }
+        Ok(())
     }
 }

@@ -494,7 +494,12 @@ async fn make_change(client: &Client, change: &Change) -> ClientResult<()> {
             name,
             transition: Transition { before: Some(before), after: Some(after) },
         } => {
-            let subscription = after.subscription();
+            let mut subscription = after.subscription();
+            // The server refuses to be given a queue that has been deleted.
+            if after.queue.is_some() && after.queue == before.queue {
+                subscription.endpoint = None;
+            }
+
             let change = SubscriptionChange {
                 filters: Some(subscription.filters.clone()),
                 dead_letter_queue: Some(subscription.dead_letter_queue.clone()),

@@ -31,6 +31,11 @@ pub(super) enum PlanError {
     EndpointUnclear { subject: String },
     #[error("{subject} has a url whose path is hidden; give the whole one")]
     UrlRedacted { subject: String },
+    #[error(
+        "{subject} would have the same endpoint as subscription {other}, which SNS does not allow; \
+         keep the names that these endpoints have now, or delete {other} first"
+    )]
+    EndpointTaken { subject: String, other: String },
 }
 
 /// What a change does to its subject.
@@ -253,9 +258,11 @@ fn plan_topic(
     }
     let mut changes = vec![Change::Topic(topic.to_owned(), Transition::new(before, Some(after)))];
 
+    // The subscriptions that the topic has after the changes so far.
+    let mut reached = present.clone();
     for (name, after) in &wanted {
         let subject = format!("subscription {name} of topic {topic}");
-        check_subscription(subject, present.get(name), after, queues)?;
+        check_subscription(subject.clone(), present.get(name), after, queues)?;
 
         // A subscription that a program has made through SNS has a random name.
         let twin = present
@@ -265,6 +272,12 @@ fn plan_topic(
             Some((other, _)) if !present.contains_key(name) => other.clone(),
             _ => name.clone(),
         };
+
+        reached.remove(&name);
+        if let Some((other, _)) = reached.iter().find(|(_, other)| other.is_twin_of(after)) {
+            return Err(PlanError::EndpointTaken { subject, other: other.clone() });
+        }
+        reached.insert(name.clone(), after.clone());
 
         let before = present.remove(&name);
         let mut after = after.clone().completed();
