@@ -399,8 +399,8 @@ async fn spread_leaders(members: &Members<'_>) -> Result<usize, Error> {
 
     if !failed_pairs.is_empty() {
         return Err(Error::Other(
-            "the replicas are in place, but not all leaders, and no queue was moved; repair the \
-             fault above, and run: tercet shard rebalance (with --app for payment nodes)"
+            "the replicas are in place, but not all leaders; repair the fault above, and run: \
+             tercet shard rebalance (with --app for payment nodes)"
                 .to_owned(),
         ));
     }
@@ -462,11 +462,8 @@ async fn check_stop_of(
 pub(super) async fn undrain(options: &CommonOptions, node: &str) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
     set_drained(&Members::of_node(&cluster, node)?, node, false).await?;
-    let advice = match NodeEntry::kind_of(node) {
-        NodeKind::Queue => "; give it leaders with: tercet shard rebalance",
-        NodeKind::App => "; give it leaders with: tercet shard rebalance --app",
-    };
-    print_result(options.output, node, &format!("node {node} can lead shards again{advice}"));
+    let text = format!("node {node} can lead shards again, and takes its own back within seconds");
+    print_result(options.output, node, &text);
     Ok(true)
 }
 
