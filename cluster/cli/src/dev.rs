@@ -78,7 +78,8 @@ pub(crate) enum DevCommand {
         #[arg(long, default_value = "KILL", value_parser = local::parse_signal)]
         signal: Signal,
     },
-    /// Start a stopped node with its data and addresses. Returns when it is ready.
+    /// Start a stopped node with its data and addresses. Returns when it is ready, or exits with 1
+    /// if it runs, but no majority of the nodes does.
     #[command(after_help = "Example: tercet dev start 2")]
     Start {
         /// Name of the node.
@@ -137,11 +138,7 @@ pub(crate) async fn run(options: &CommonOptions, command: DevCommand) -> Result<
             let text = format!("signal {} sent to node {node}", signal.as_raw());
             output.result(&text, &Record::default().with("node", node));
         }
-        DevCommand::Start { node } => {
-            let entry = local::start(&ClusterDir::open(&path)?, &node).await?;
-            let text = format!("node {node} is ready (pid {})", entry.pid);
-            output.result(&text, &Record::default().with("node", node).with("pid", entry.pid));
-        }
+        DevCommand::Start { node } => return start(output, &ClusterDir::open(&path)?, &node).await,
         DevCommand::Balance => local::serve_balancer(&ClusterDir::open(&path)?).await?,
         DevCommand::Down => {
             let stopped = local::stop_all(&ClusterDir::open(&path)?).await?;
@@ -150,6 +147,27 @@ pub(crate) async fn run(options: &CommonOptions, command: DevCommand) -> Result<
         }
     }
     Ok(true)
+}
+
+/// Runs `tercet dev start`. Returns `false` if the node runs, but too few others do.
+async fn start(output: Output, directory: &ClusterDir, node: &str) -> Result<bool, Error> {
+    tokio::select! {
+        started = local::start(directory, node) => {
+            let pid = started?.pid;
+            let text = format!("node {node} is ready (pid {pid})");
+            output.result(&text, &Record::default().with("node", node).with("pid", pid));
+            Ok(true)
+        }
+        pid = local::wait_until_in_minority(directory, node) => {
+            let pid = pid?;
+            let text = format!(
+                "node {node} runs (pid {pid}), but is not ready, because no majority of the nodes \
+                 runs; start another one, or see: tercet recover --help"
+            );
+            output.result(&text, &Record::default().with("node", node).with("pid", pid));
+            Ok(false)
+        }
+    }
 }
 
 impl TestServer {

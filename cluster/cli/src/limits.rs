@@ -113,3 +113,6 @@ pub(crate) const INSTALL_NOTE_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) const RUNNING_CALLS_TIME: Duration = Duration::from_secs(3);
 /// How long `backup restore-queue` waits for the consumers of a full queue to take a message.
 pub(crate) const RESTORE_ROOM_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long `dev start` waits for a majority of the nodes to run, as a script may start them at
+/// once.
+pub(crate) const MAJORITY_WAIT: Duration = Duration::from_secs(10);

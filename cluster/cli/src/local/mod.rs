@@ -33,7 +33,8 @@ use crate::admin;
 use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
 use crate::limits::{
-    DEFAULT_NODES, FIRST_SHARD, KILL_TIMEOUT, MAX_NODES, POLL_INTERVAL, READY_TIMEOUT, SHARDS,
+    DEFAULT_NODES, FIRST_SHARD, KILL_TIMEOUT, MAJORITY_WAIT, MAX_NODES, POLL_INTERVAL,
+    READY_TIMEOUT, SHARDS,
 };
 
 /// gRPC, HTTP, the TCP protocol of CMQ (Tencent's queue API), and public gRPC.
@@ -385,6 +386,25 @@ pub(crate) async fn start(directory: &ClusterDir, name: &str) -> Result<NodeEntr
 
     ready::wait_until_ready(directory, kind, &entry, Probe::Readiness).await?;
     Ok(entry)
+}
+
+/// Returns the pid of a node once it runs, and at most half of the nodes of its kind do. It first
+/// gives the others time to start. Errors: `NodeNotFound`, or the cluster's file cannot be read.
+pub(crate) async fn wait_until_in_minority(
+    directory: &ClusterDir,
+    name: &str,
+) -> Result<u32, Error> {
+    loop {
+        sleep(MAJORITY_WAIT).await;
+
+        let cluster = directory.cluster()?;
+        let (kind, entry) = cluster.find(name)?;
+        let running = running_processes(directory, &cluster, Some(kind)).count();
+        if Process::of(directory, kind, entry).is_running() && running <= cluster.of(kind).len() / 2
+        {
+            return Ok(entry.pid);
+        }
+    }
 }
 
 /// Starts a node that was killed, once its process has ended. Returns when the node is ready. Fails
