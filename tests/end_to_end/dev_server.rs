@@ -1,5 +1,6 @@
 //! `tercet dev`, which runs a queue server as a single process for the tests of applications.
 
+use std::fmt::Write as _;
 use std::io::{BufRead as _, BufReader};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
+use tercet_queue_core::limits::MAX_FILTER_POLICIES_PER_TOPIC;
 use tercet_tests::local::{LocalCluster, binary, output_text, signal, temp_dir};
 use tercet_tests::repository::root;
 
@@ -481,6 +483,18 @@ fn the_dry_run_of_a_subscription_agrees_with_its_change() {
         let (code, output) = apply(text, &[]);
         assert_eq!(code, Some(0), "{text}: {output}");
     }
+
+    // The subscriptions that stay as they are count towards the limits of their topic.
+    let mut text = String::new();
+    for number in 0..=MAX_FILTER_POLICIES_PER_TOPIC {
+        if number == MAX_FILTER_POLICIES_PER_TOPIC {
+            assert_eq!(apply(&text, &[]).0, Some(0));
+        }
+        let filter = "filter-policy.kind = ['a']";
+        writeln!(text, "f{number} = {{ url = 'http://localhost:9/{number}', {filter} }}")
+            .expect("a string can grow");
+    }
+    assert_eq!(apply(&text, &["--dry-run"]).0, Some(3));
 }
 
 #[cfg(feature = "slow")]

@@ -233,7 +233,14 @@ fn a_policy_that_would_protect_nothing_by_mistake_is_refused() {
     let whole = tls_policy("sqs:*");
     let statement = whole.parse::<Value>().expect("JSON")["Statement"][0].clone();
 
-    for policy in [statement.to_string(), json!([statement]).to_string(), whole[..40].to_owned()] {
+    for policy in [
+        statement.to_string(),
+        json!([statement]).to_string(),
+        json!({"statement": [statement]}).to_string(),
+        json!({"Statement": statement.to_string()}).to_string(),
+        json!({"Policy": whole}).to_string(),
+        whole[..40].to_owned(),
+    ] {
         for command in ["queue create new", "queue update q"] {
             team.is_refused(&format!("{command} --metadata sqs:Policy={policy}"), "Statement");
         }

@@ -93,6 +93,8 @@ class Queues(Case):
             self.refused(*refusal, set_attributes, **given)
             self.refused(*refusal, sqs.create_queue, QueueName=unique(), Attributes=given)
 
+        self.refused("InvalidAttributeValue", "Statement", set_attributes, Policy=json.dumps(deny))
+
         changed = {"VisibilityTimeout": "0", "Policy": '{"Id": "p"}'}
         set_attributes(**changed)
         bad = {"VisibilityTimeout": "1", "MaximumMessageSize": "1023"}
