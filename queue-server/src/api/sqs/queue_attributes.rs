@@ -17,7 +17,7 @@ use super::ids::queue_in_arn;
 use super::params::{Entries, Scalar, texts};
 use super::request::decode_json;
 use crate::config::Protection;
-use crate::service::Denials;
+use crate::service::{Denials, POLICY_FORM, is_malformed_policy};
 
 pub(super) const MAX_MESSAGE_BYTES: u32 = 1_048_576;
 pub(super) const MAX_VISIBILITY_S: u32 = 43_200;
@@ -347,6 +347,9 @@ impl SqsCall<'_> {
             return Err(unenforced_protection(KMS_KEY, limitation, "kms-key"));
         }
 
+        if is_malformed_policy(value(POLICY)) {
+            return Err(invalid_attribute(POLICY, POLICY_FORM));
+        }
         if Denials::of(value(POLICY)).has_others && !ignored.contains(&Protection::DenyPolicy) {
             let limitation = "enforces no Deny statement but the one for aws:SecureTransport false";
             return Err(unenforced_protection(POLICY, limitation, "deny-policy"));

@@ -8,6 +8,10 @@ use tercet_queue_directory::Permission::{self, Manage, Operate, Read, Receive, S
 /// The key of a queue's `RedriveAllowPolicy` in its metadata.
 pub(in crate::service) const REDRIVE_ALLOW_POLICY: &str = "sqs:RedriveAllowPolicy";
 
+/// What is wrong with a policy for which [`is_malformed_policy`] is true.
+pub(crate) const POLICY_FORM: &str =
+    r#"a policy must be a JSON object like {"Version": "2012-10-17", "Statement": [...]}"#;
+
 /// The actions that each permission stands for. An action that matches none of them counts as
 /// managing.
 const ACTIONS: [(Permission, &[&str]); 6] = [
@@ -61,13 +65,18 @@ impl Denials {
     }
 }
 
-/// Whether a text is no policy: it is not a JSON object, or is a bare statement. An empty text
-/// stands for no policy, and is not malformed.
-pub(in crate::service) fn is_malformed(policy: &str) -> bool {
-    match serde_json::from_str(policy) {
-        Ok(Value::Object(members)) => members.contains_key("Effect"),
-        _ => !policy.is_empty(),
-    }
+/// Whether a text lacks the form of a policy, as a bare statement does. An empty text stands for no
+/// policy, and is not malformed.
+pub(crate) fn is_malformed_policy(policy: &str) -> bool {
+    let Ok(Value::Object(members)) = serde_json::from_str(policy) else {
+        return !policy.is_empty();
+    };
+
+    members.iter().any(|(key, value)| match key.as_str() {
+        "Version" | "Id" => false,
+        "Statement" => !one_or_many(value).iter().all(Value::is_object),
+        _ => true,
+    })
 }
 
 fn is_denial(statement: &Value) -> bool {

@@ -23,7 +23,9 @@ use crate::config::Protection;
 use crate::service::access::audit_log::AuditEntry;
 use crate::service::access::caller::Caller;
 use crate::service::access::permissions::ALL;
-use crate::service::access::resource_policy::{Denials, is_malformed, policy_key};
+use crate::service::access::resource_policy::{
+    Denials, POLICY_FORM, is_malformed_policy, policy_key,
+};
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::shard_leader::ShardLeader;
@@ -321,8 +323,8 @@ pub(in crate::service) fn denials_among<'a>(
         return Ok(Denials::default());
     };
 
-    if is_malformed(policy) {
-        let reason = r#"a policy must be a JSON object like {"Statement": [...]}"#;
+    if is_malformed_policy(policy) {
+        let reason = format!("the metadata {:?} is invalid: {POLICY_FORM}", policy_key(kind));
         return Err(ServiceRefusal::FieldUnusable.because(reason));
     }
     Ok(Denials::of(policy))
