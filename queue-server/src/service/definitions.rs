@@ -64,7 +64,7 @@ pub fn check_queue(
     Ok(())
 }
 
-/// Checks a topic and some of its subscriptions.
+/// Checks a topic and its subscriptions.
 ///
 /// # Errors
 /// The first of them that a server would refuse.

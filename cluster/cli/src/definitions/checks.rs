@@ -13,15 +13,13 @@ use crate::error::Cause;
 pub struct DefinitionChecks {
     /// Checks a queue and some of its schedules.
     pub queue: fn(&CreateQueueRequest, Vec<Schedule>) -> Result<(), Cause>,
-    /// Checks a topic and some of its subscriptions.
+    /// Checks a topic and its subscriptions.
     pub topic: fn(&CreateTopicRequest, Vec<SubscribeRequest>) -> Result<(), Cause>,
 }
 
 impl DefinitionChecks {
-    /// Checks what the changes create or update. If only a schedule or a subscription changes, its
-    /// queue or topic is taken from `wanted`.
-    ///
-    /// What stays as it is may no longer be valid, such as a schedule after its last due time.
+    /// Checks what the changes create or update. The rest of a queue or topic that they touch is
+    /// taken from `wanted`, except for its schedules: one is not valid after its last due time.
     pub(super) fn check(self, wanted: &Definitions, changes: &[Change]) -> Result<(), Cause> {
         self.check_queues(wanted, changes)?;
         self.check_topics(wanted, changes)
@@ -57,41 +55,48 @@ impl DefinitionChecks {
     }
 
     fn check_topics(self, wanted: &Definitions, changes: &[Change]) -> Result<(), Cause> {
-        let mut topics: BTreeMap<&String, (&TopicDefinition, Vec<SubscribeRequest>)> =
-            BTreeMap::new();
+        // A change also has the metadata that the file does not name.
+        let mut topics: BTreeMap<&String, TopicDefinition> = BTreeMap::new();
         for change in changes {
             match change {
                 // The change of a topic precedes those of its subscriptions.
                 Change::Topic(name, Transition { after: Some(after), .. }) => {
-                    topics.insert(name, (after, Vec::new()));
+                    let mut topic = after.clone();
+                    topic.subscriptions.clone_from(&wanted.topics[name].subscriptions);
+                    topics.insert(name, topic);
                 }
                 Change::Subscription {
                     topic,
                     name,
                     transition: Transition { after: Some(after), .. },
                 } => {
-                    let (_, subscriptions) =
-                        topics.entry(topic).or_insert_with(|| (&wanted.topics[topic], Vec::new()));
-                    subscriptions.push(SubscribeRequest {
-                        request: None,
-                        topic: topic.clone(),
-                        name: name.clone(),
-                        subscription: Some(after.subscription()),
-                    });
+                    let topic = topics.entry(topic).or_insert_with(|| wanted.topics[topic].clone());
+                    // The file may have another name for it.
+                    topic.subscriptions.retain(|_, other| !other.is_twin_of(after));
+                    topic.subscriptions.insert(name.clone(), after.clone());
                 }
                 _ => {}
             }
         }
 
-        for (name, (topic, subscriptions)) in topics {
-            let creation = CreateTopicRequest {
+        topics.into_iter().try_for_each(|(name, topic)| self.check_topic(name, topic))
+    }
+
+    fn check_topic(self, name: &str, topic: TopicDefinition) -> Result<(), Cause> {
+        let creation = CreateTopicRequest {
+            request: None,
+            topic: name.to_owned(),
+            filter: topic.filter_kind().into(),
+            attributes: Some(topic.attributes()),
+        };
+
+        let subscriptions =
+            topic.subscriptions.into_iter().map(|(own_name, definition)| SubscribeRequest {
                 request: None,
-                topic: name.clone(),
-                filter: topic.filter_kind().into(),
-                attributes: Some(topic.attributes()),
-            };
-            (self.topic)(&creation, subscriptions)?;
-        }
-        Ok(())
+                topic: name.to_owned(),
+                name: own_name,
+                subscription: Some(definition.completed().subscription()),
+            });
+        (self.topic)(&creation, subscriptions.collect())
     }
 }

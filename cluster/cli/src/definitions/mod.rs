@@ -147,8 +147,8 @@ async fn find_losses(
                         if is_dry_run =>
                     {
                         note(&format!(
-                            "warning: the change of queue {name} is denied to this key pair, so its \
-                             losses are not counted: {text}"
+                            "warning: the change of queue {name} is denied to this key pair, so \
+                             its losses are not counted: {text}"
                         ));
                     }
                     found => all.extend(found.map_err(Error::queue(name))?),

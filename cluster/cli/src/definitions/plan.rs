@@ -33,7 +33,7 @@ pub(super) enum PlanError {
     UrlRedacted { subject: String },
     #[error(
         "{subject} would have the same endpoint as subscription {other}, which SNS does not allow; \
-         keep the names that these endpoints have now, or delete {other} first"
+         remove one of the two from the file, or delete {other} first if it exists"
     )]
     EndpointTaken { subject: String, other: String },
 }
