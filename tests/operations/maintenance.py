@@ -26,7 +26,7 @@ def reboot(host):
 
 
 def drain(host):
-    shell(f"tercet node drain {host}; sleep 20; tercet node undrain {host}; tercet shard rebalance")
+    shell(f"tercet node drain {host}; sleep 20; tercet node undrain {host}")
 
 
 def take_backup(_host):

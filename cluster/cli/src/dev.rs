@@ -151,11 +151,12 @@ pub(crate) async fn run(options: &CommonOptions, command: DevCommand) -> Result<
 
 /// Runs `tercet dev start`. Returns `false` if the node runs, but too few others do.
 async fn start(output: Output, directory: &ClusterDir, node: &str) -> Result<bool, Error> {
+    let record = Record::default().with("node", node);
     tokio::select! {
         started = local::start(directory, node) => {
             let pid = started?.pid;
             let text = format!("node {node} is ready (pid {pid})");
-            output.result(&text, &Record::default().with("node", node).with("pid", pid));
+            output.result(&text, &record.with("pid", pid).with("ready", true));
             Ok(true)
         }
         pid = local::wait_until_in_minority(directory, node) => {
@@ -164,7 +165,7 @@ async fn start(output: Output, directory: &ClusterDir, node: &str) -> Result<boo
                 "node {node} runs (pid {pid}), but is not ready, because no majority of the nodes \
                  runs; start another one, or see: tercet recover --help"
             );
-            output.result(&text, &Record::default().with("node", node).with("pid", pid));
+            output.result(&text, &record.with("pid", pid).with("ready", false));
             Ok(false)
         }
     }

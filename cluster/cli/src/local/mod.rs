@@ -388,8 +388,10 @@ pub(crate) async fn start(directory: &ClusterDir, name: &str) -> Result<NodeEntr
     Ok(entry)
 }
 
-/// Returns the pid of a node once it runs, and at most half of the nodes of its kind do. It first
-/// gives the others time to start. Errors: `NodeNotFound`, or the cluster's file cannot be read.
+/// Returns the pid of a node once it runs without any leader, and at most half of the nodes of its
+/// kind run. It first gives the others time to start.
+///
+/// Errors: `NodeNotFound`, or the cluster's file cannot be read.
 pub(crate) async fn wait_until_in_minority(
     directory: &ClusterDir,
     name: &str,
@@ -400,7 +402,13 @@ pub(crate) async fn wait_until_in_minority(
         let cluster = directory.cluster()?;
         let (kind, entry) = cluster.find(name)?;
         let running = running_processes(directory, &cluster, Some(kind)).count();
-        if Process::of(directory, kind, entry).is_running() && running <= cluster.of(kind).len() / 2
+        if running > cluster.of(kind).len() / 2 {
+            continue;
+        }
+
+        // In a large cluster, the few nodes that run may be a majority of some shard.
+        if let Ok(status) = admin::fetch_status(entry).await
+            && status.shards.iter().all(|shard| shard.leader.is_empty() || shard.cut_off)
         {
             return Ok(entry.pid);
         }

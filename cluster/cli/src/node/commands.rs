@@ -462,7 +462,7 @@ async fn check_stop_of(
 pub(super) async fn undrain(options: &CommonOptions, node: &str) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
     set_drained(&Members::of_node(&cluster, node)?, node, false).await?;
-    let text = format!("node {node} can lead shards again, and takes its own back within seconds");
+    let text = format!("node {node} can lead shards again, and will take its share back by itself");
     print_result(options.output, node, &text);
     Ok(true)
 }
