@@ -689,6 +689,29 @@ pub(crate) fn replay_in_batches(commands: &[(TimestampMs, Command)], batch: usiz
     store
 }
 
+/// The tick is applied twice, and the dead-letter queue has room only the second time.
+#[test]
+fn an_outdated_end_of_a_lease_retries_a_blocked_dead_letter() {
+    let olds = NAMES.iter().position(|name| *name == "olds").expect("the queue exists");
+    let mut history = History::new();
+    for step in [
+        Step::Send(olds, vec![message("x", 0)]),
+        Step::Receive(olds, 1, 5_000),
+        Step::Advance(301_000),
+        Step::Send(DEAD_LETTERS, vec![message("x", 0); 4]),
+        Step::PrepareTick(0),
+        Step::Tick,
+        Step::Purge(DEAD_LETTERS),
+        Step::Advance(30_000),
+        Step::ApplyTick,
+    ] {
+        history.step(&step);
+    }
+
+    let at = history.model.named("olds").expect("the queue exists");
+    assert_eq!(history.test.status(history.id(at)).totals.dead_lettered, 1);
+}
+
 const CASES: u32 = if cfg!(feature = "slow") { 80 } else { 4 };
 
 proptest! {

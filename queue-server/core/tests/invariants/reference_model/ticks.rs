@@ -32,8 +32,12 @@ impl Model {
         match item {
             DueWork::Lease { queue, delivery, seq } => {
                 self.end_wait(*queue, Some(*delivery), *seq, now);
+                self.try_parked_dead_letter(*queue, *seq, now);
             }
-            DueWork::Wake { queue, seq } => self.end_wait(*queue, None, *seq, now),
+            DueWork::Wake { queue, seq } => {
+                self.end_wait(*queue, None, *seq, now);
+                self.try_parked_dead_letter(*queue, *seq, now);
+            }
             DueWork::Delay { queue: id, key: DelayKey { due, id: message, .. } } => {
                 let (id, message) = (*id, *message);
                 let Some(queue) = self.live(id) else { return };
@@ -147,10 +151,17 @@ impl Model {
             || queue.is_dead_letter_by_age(&message, now)
         {
             queue.messages[at].state = State::DeadLetter;
-            self.try_dead_letter(id, seq, now);
         } else {
             queue.messages[at].state = State::Visible;
             self.log(id, message.id, &[EventKind::Visible]);
+        }
+    }
+
+    /// The end of a wait tries a parked dead letter, even if an earlier tick has ended that wait.
+    fn try_parked_dead_letter(&mut self, id: QueueId, seq: u64, now: TimestampMs) {
+        let Some(queue) = self.live(id) else { return };
+        if queue.messages.iter().any(|it| it.seq == seq && it.state == State::DeadLetter) {
+            self.try_dead_letter(id, seq, now);
         }
     }
 
