@@ -58,6 +58,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "tercet-runtime",
             "tercet-telemetry",
             "tercet-tls",
+            "tercet-wait",
         ],
     ),
     ("tercet-client", &["tercet-proto", "tercet-tls"]),
