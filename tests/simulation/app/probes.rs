@@ -61,7 +61,13 @@ impl Probes {
     pub(crate) async fn check(&self) {
         let app = &self.run.app;
         let progress = check_progress(app, self).await;
+
         let units = self.run.plan.app.units;
+        if units == 1 {
+            // There is no other set to which money could flow.
+            return;
+        }
+
         let flows = (1..=units).filter_map(|from| {
             let to = from % units + 1;
             let nodes = [progress.serving(app, from)?, progress.serving(app, to)?];

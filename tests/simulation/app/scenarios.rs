@@ -152,13 +152,15 @@ fn money_of_another_set_reaches_the_successor_of_a_damaged_leader() {
 
 #[test]
 fn a_leader_with_damaged_rows_passes_its_calls_on_until_it_is_repaired() {
-    for shard in [1, 2] {
+    for (units, shard) in [(1, 1), (1, 2), (2, 1), (2, 2)] {
         let damage_leader = async move |cluster: &Cluster| {
             sleep(Duration::from_secs(2)).await;
             let (node, _) = cluster.status().await.leader(shard).expect("a leader");
             cluster.inject(Fault::Disk { node, fault: DiskFault::DamagedRows(ShardId(shard)) });
         };
-        let report = run_plan(Plan::quiet(1), || (), damage_leader);
+        let mut plan = Plan::quiet(1);
+        plan.app.units = units;
+        let report = run_plan(plan, || (), damage_leader);
         assert!(report.violations.is_empty(), "{report}");
     }
 }

@@ -349,14 +349,14 @@ fn a_node_reclaims_its_shards_when_its_directory_is_repaired() {
 
 #[test]
 fn a_leader_with_damaged_rows_passes_its_calls_on_until_it_is_repaired() {
-    for shard in [1, 2] {
+    for (units, shard) in [(1, 1), (2, 1), (2, 2)] {
         let damage_leader = async move |cluster: &Cluster| {
             sleep(Duration::from_secs(2)).await;
             let (node, _) = cluster.status().await.leader(shard).expect("a leader");
             cluster.inject(Fault::Disk { node, fault: DiskFault::DamagedRows(ShardId(shard)) });
         };
         let mut plan = Plan::quiet(1, Feature::Fifo);
-        plan.cluster.units = 2;
+        plan.cluster.units = units;
         let report = run_plan(plan, || (), damage_leader);
         assert!(report.violations.is_empty(), "{report}");
     }

@@ -88,11 +88,12 @@ impl RaftNode {
     }
 
     /// Whether this node can serve all shards of some unit; a call may need all of them. Other
-    /// nodes are asked only if this node can serve no unit in which it votes.
+    /// nodes are asked only if this node can serve no unit in which it votes. A halted replica
+    /// passes its calls on, so its shard counts as one of other nodes.
     fn can_serve_any_unit(&self, statuses: &[ShardStatus], lookups: Lookups) -> bool {
         let own: BTreeMap<ShardId, bool> = statuses
             .iter()
-            .filter(|status| status.voters.contains(&self.node()))
+            .filter(|status| status.voters.contains(&self.node()) && status.halted.is_none())
             .map(|status| (status.shard, status.health.can_serve && !self.is_too_stale(status)))
             .collect();
         let shards: Vec<ShardId> = (1..=self.shard_count()).map(ShardId).collect();
