@@ -47,7 +47,7 @@ enum TracedState {
     Waiting,
     Visible(u64),
     Leased(u64),
-    /// Nacked, and not visible again yet.
+    /// Nacked or past its lease, and not visible again yet.
     Parked(u64),
     /// Acked, and kept for a rewind.
     Retained(u64),
@@ -225,7 +225,9 @@ fn state_after(state: TracedState, event: &QueueEvent) -> TracedState {
             TracedState::Leased(seq) | TracedState::Visible(seq) | TracedState::Parked(seq),
         ) if event.detail == 1 => TracedState::Retained(seq),
         (Kind::Delayed | Kind::HalfSent, _) => TracedState::Waiting,
-        (Kind::Nacked | Kind::Failed, TracedState::Leased(seq)) => TracedState::Parked(seq),
+        (Kind::Nacked | Kind::Failed | Kind::LeaseEnded, TracedState::Leased(seq)) => {
+            TracedState::Parked(seq)
+        }
         (
             Kind::DeadLettered
             | Kind::Redriven

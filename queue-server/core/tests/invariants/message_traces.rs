@@ -5,7 +5,7 @@ use bytes::Bytes;
 use tercet_machine::TimestampMs;
 use tercet_queue_core::limits::{EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_SEARCH_ROWS};
 use tercet_queue_core::{
-    AttributeChanges, Attributes, Command, DeadLetterCount, EventKind, Header, MessageId,
+    AttributeChanges, Attributes, Backoff, Command, DeadLetterCount, EventKind, Header, MessageId,
     NewMessage, PeekState, QueueId, RedriveOptions, Reply, SearchCursor, SearchFilter, SearchQuery,
     SettleAction, TopicCommand, TransactionPolicy,
 };
@@ -141,6 +141,19 @@ fn rewind_after_a_late_ack_is_traced() {
         test.run(&Command::Rewind { queue, to: START, positions });
         assert!(kinds(&test, delivery.id).ends_with(&[Acked, Rewound]), "delay {delay_ms} ms");
     }
+}
+
+#[test]
+fn purge_is_traced_for_a_message_that_waits_after_its_lease() {
+    let backoff = Backoff { min_ms: 60_000, max_ms: 60_000 };
+    let (mut test, queue) = TestShard::with_queue(Attributes { backoff, ..traced() });
+    let id = test.send(queue, &[("a", 0)])[0];
+    test.receive(queue, 1, 1_000);
+    test.advance_ms(1_000);
+    test.tick();
+
+    test.run(&Command::Purge { queue });
+    assert_eq!(kinds(&test, id), [Sent, Received, LeaseEnded, Purged]);
 }
 
 #[test]
