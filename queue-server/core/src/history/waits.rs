@@ -210,6 +210,8 @@ impl QueueReader<'_> {
             waits.push(Wait::BehindInGroup(*id, *sent));
         } else if let Some(wait) = self.first_wait_in_group()? {
             waits.push(wait);
+        } else if has_group_behind_migration(queue) {
+            waits.push(Wait::BehindMigration);
         }
         if let Some(limit) = tenant_limit {
             waits.push(Wait::TenantLimit(limit));
@@ -282,6 +284,14 @@ impl QueueReader<'_> {
         let Some(seq) = blocker else { return Ok(None) };
         Ok(self.message(seq)?.map(|row| Wait::BehindInGroup(row.id, row.sent)))
     }
+}
+
+/// Whether visible messages wait for migrated ones of their group. This looks at a limited number
+/// of lanes.
+fn has_group_behind_migration(queue: &Queue) -> bool {
+    let lanes = queue.parts().lanes;
+    let mut with_visible = lanes.visible_from(0).take(MAX_INSPECTED_LANES);
+    with_visible.any(|lane| lanes.get(lane).is_some_and(|lane| lane.is_paused))
 }
 
 /// Adds the kinds of waits of parked messages that `waits` does not have yet.

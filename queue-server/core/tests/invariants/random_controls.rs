@@ -383,8 +383,7 @@ impl Simulation {
         let is_in_line = waits.expect("rows can be read").contains(&Some(Wait::InLine));
         assert_eq!(is_in_line, machine.has_ready(queue));
         let inspection = machine.inspect(&test.store, queue).expect("rows can be read");
-        let is_arriving = machine.incoming_migration(queue).is_some();
-        assert!(visible.is_empty() || is_arriving || !inspection.waits.is_empty());
+        assert!(visible.is_empty() || !inspection.waits.is_empty());
         let next = machine.schedules(queue).map(|schedule| schedule.next).collect::<Vec<_>>();
         assert_eq!(next, [Some(self.next_due)]);
     }

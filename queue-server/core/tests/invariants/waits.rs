@@ -123,6 +123,7 @@ fn new_message_of_a_group_waits_for_a_migration() {
     let queue = remote.machine().queue_id("orders").expect("it is open");
     let id = remote.send_messages(queue, vec![in_lane("new", (4, "", "g"))])[0];
     assert_eq!(wait_of(&remote, id), Some(Wait::BehindMigration));
+    assert_eq!(inspect(&remote, queue).waits, [Wait::BehindMigration]);
 }
 
 #[test]
