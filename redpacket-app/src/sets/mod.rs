@@ -153,12 +153,14 @@ impl Sets {
         self.local.read().get(&set)?.get()
     }
 
-    /// Whether this node serves a set, and its replicas know their leaders and receive entries.
+    /// Whether this node serves a set, and its replicas know their leaders and apply entries.
     pub(crate) fn can_serve_here(&self, set: SetId) -> bool {
         let Some(shards) = self.local::<SetShards>(set) else { return false };
 
         let statuses = [shards.ledger.raft.status(), shards.packets.raft.status()];
-        statuses.iter().all(|status| status.leader.is_some() && !status.health.lacks_entries)
+        statuses.iter().all(|status| {
+            status.leader.is_some() && status.halted.is_none() && !status.health.lacks_entries
+        })
     }
 
     /// Whether this node accepts a message that another node has sent to the leader of a set. A

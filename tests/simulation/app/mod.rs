@@ -12,6 +12,8 @@
 
 mod accounts;
 mod final_state;
+#[cfg(feature = "slow")]
+mod halts;
 mod history;
 mod invariants;
 mod ledger_workload;

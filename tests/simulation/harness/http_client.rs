@@ -68,7 +68,12 @@ impl HttpClient {
 
 /// Asks `/readyz` on a new connection. The error says why the node is not ready.
 pub(crate) async fn check_ready(address: SocketAddr) -> Result<(), String> {
-    let request = Request::get("/readyz").header(HOST, address.to_string()).body(Bytes::new());
+    check_ready_at(address, "/readyz").await
+}
+
+/// As [`check_ready`], with another path, such as that of a single set.
+pub(crate) async fn check_ready_at(address: SocketAddr, path: &str) -> Result<(), String> {
+    let request = Request::get(path).header(HOST, address.to_string()).body(Bytes::new());
     let client = HttpClient::new(address);
     match timeout(CHECK_TIMEOUT, client.send(request.expect("the request is valid"))).await {
         Ok(Ok(response)) if response.status() == StatusCode::OK => Ok(()),

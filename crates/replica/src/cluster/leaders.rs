@@ -41,7 +41,7 @@ const CURRENT_FOR: Duration = Duration::from_millis(200);
 const READINESS_INTERVAL: Duration = Duration::from_millis(500);
 const READINESS_GRACE: Duration = Duration::from_millis(1_500);
 
-/// What this node knows about a shard that it has no replica of.
+/// What this node knows about a shard of which it has no working replica.
 #[derive(Default)]
 pub(super) struct RemoteShard {
     /// The result of the last lookup that found a leader.
@@ -96,8 +96,8 @@ impl Shards {
         Arc::clone(self.remote.write().entry(id).or_default())
     }
 
-    /// Whether this node reaches the leader of a shard in which it does not vote. The result is
-    /// that of the last lookup; the next one runs in the background.
+    /// Whether this node reaches the leader of a shard in which it has no working voter. The result
+    /// is that of the last lookup; the next one runs in the background.
     pub(super) fn reaches_leader(self: &Arc<Self>, id: ShardId) -> bool {
         let remote = self.remote(id);
         let mut state = remote.state.lock();

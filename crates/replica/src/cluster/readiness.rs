@@ -88,12 +88,12 @@ impl RaftNode {
     }
 
     /// Whether this node can serve all shards of some unit; a call may need all of them. Other
-    /// nodes are asked only if this node can serve no unit in which it votes. A halted replica
-    /// passes its calls on, so its shard counts as one of other nodes.
+    /// nodes are asked only if this node can serve no unit in which it votes. The shard of a
+    /// replica that passes its calls on counts as one of other nodes.
     fn can_serve_any_unit(&self, statuses: &[ShardStatus], lookups: Lookups) -> bool {
         let own: BTreeMap<ShardId, bool> = statuses
             .iter()
-            .filter(|status| status.voters.contains(&self.node()) && status.halted.is_none())
+            .filter(|status| status.voters.contains(&self.node()) && !self.passes_calls_on(status))
             .map(|status| (status.shard, status.health.can_serve && !self.is_too_stale(status)))
             .collect();
         let shards: Vec<ShardId> = (1..=self.shard_count()).map(ShardId).collect();
@@ -115,6 +115,12 @@ impl RaftNode {
             }
             can_serve_all
         })
+    }
+
+    /// Whether the replica has halted, and other nodes serve its calls. With follower reads, they
+    /// do so only for a damaged one.
+    const fn passes_calls_on(&self, status: &ShardStatus) -> bool {
+        status.halted.is_some() && (status.is_damaged || !self.config.has_follower_reads)
     }
 
     /// Whether calls would wait in vain for this replica to catch up.
