@@ -238,6 +238,9 @@ fn a_policy_that_would_protect_nothing_by_mistake_is_refused() {
         json!([statement]).to_string(),
         json!({"statement": [statement]}).to_string(),
         json!({"Statement": statement.to_string()}).to_string(),
+        json!({"Statement": [{"Statement": [statement]}]}).to_string(),
+        whole.replace("Effect", "effect"),
+        whole.replace("Deny", "Denied"),
         json!({"Policy": whole}).to_string(),
         whole[..40].to_owned(),
     ] {

@@ -10,7 +10,7 @@ pub(in crate::service) const REDRIVE_ALLOW_POLICY: &str = "sqs:RedriveAllowPolic
 
 /// What is wrong with a policy for which [`is_malformed_policy`] is true.
 pub(crate) const POLICY_FORM: &str =
-    r#"a policy must be a JSON object like {"Version": "2012-10-17", "Statement": [...]}"#;
+    r#"a policy must be a JSON object like {"Statement": [{"Effect": "Allow" or "Deny", ...}]}"#;
 
 /// The actions that each permission stands for. An action that matches none of them counts as
 /// managing.
@@ -74,9 +74,14 @@ pub(crate) fn is_malformed_policy(policy: &str) -> bool {
 
     members.iter().any(|(key, value)| match key.as_str() {
         "Version" | "Id" => false,
-        "Statement" => !one_or_many(value).iter().all(Value::is_object),
+        "Statement" => !one_or_many(value).iter().all(has_effect),
         _ => true,
     })
+}
+
+fn has_effect(statement: &Value) -> bool {
+    let effect = statement["Effect"].as_str().unwrap_or_default();
+    effect.eq_ignore_ascii_case("Allow") || is_denial(statement)
 }
 
 fn is_denial(statement: &Value) -> bool {
