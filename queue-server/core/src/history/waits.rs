@@ -21,7 +21,7 @@ pub enum Wait {
     InLine,
     /// This earlier message of its group, sent at this time, is not deleted yet.
     BehindInGroup(MessageId, TimestampMs),
-    /// The earlier messages of its group are being migrated here.
+    /// Earlier messages of its group are being migrated here, or were and are not deleted yet.
     BehindMigration,
     /// It was sent or nacked with a delay that ends at this time.
     Delayed(TimestampMs),
@@ -210,7 +210,8 @@ impl QueueReader<'_> {
             waits.push(Wait::BehindInGroup(*id, *sent));
         } else if let Some(wait) = self.first_wait_in_group()? {
             waits.push(wait);
-        } else if has_group_behind_migration(queue) {
+        }
+        if has_group_behind_migration(queue) {
             waits.push(Wait::BehindMigration);
         }
         if let Some(limit) = tenant_limit {
@@ -290,7 +291,7 @@ impl QueueReader<'_> {
 /// of lanes.
 fn has_group_behind_migration(queue: &Queue) -> bool {
     let lanes = queue.parts().lanes;
-    let mut with_visible = lanes.visible_from(0).take(MAX_INSPECTED_LANES);
+    let mut with_visible = lanes.visible_lanes(true, 0).take(MAX_INSPECTED_LANES);
     with_visible.any(|lane| lanes.get(lane).is_some_and(|lane| lane.is_paused))
 }
 

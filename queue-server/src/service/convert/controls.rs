@@ -181,7 +181,7 @@ impl WaitTexts {
             }
             Wait::BehindMigration => waiting(
                 WaitReason::BehindInGroup,
-                "behind messages of its group that are being migrated",
+                "behind messages of its group from before a migration",
             ),
             Wait::QueueLimit(limit) => waiting_at_limit("the queue", limit),
             Wait::TenantLimit(limit) => waiting_at_limit("the tenant", limit),
