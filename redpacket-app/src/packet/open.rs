@@ -17,6 +17,7 @@
 
 use std::sync::Arc;
 
+use redpacket_ledger::LedgerView;
 use redpacket_packets::read::{self, GrabResult};
 use redpacket_packets::{
     Command, Credit, CreditState, OpenPacket, PacketId, Refusal, Reply, UserId,
@@ -30,7 +31,7 @@ use crate::overload::LoadMonitor;
 use crate::overload::degradation::Degradation;
 use crate::packet::RedPacket;
 use crate::queues::Queues;
-use crate::sets::{PacketShard, SetCall};
+use crate::sets::{PacketShard, SetCall, SetShards};
 use crate::tenpay::credit_status::CreditStatusUpdater;
 use crate::tenpay::ledger_writer::{Booking, LedgerWriter};
 
@@ -119,6 +120,9 @@ impl SetCall for Grab {
             GrabResult::Claimed(credit) => {
                 Ok(OpenOutcome::Claimed { credit, progress: CreditProgress::Waiting })
             }
+            GrabResult::Refused(Refusal::PacketUnknown) => {
+                Err(missing_packet(&red_packet.shards, self.packet).await)
+            }
             GrabResult::Refused(refusal) => refuse(shard, self.packet, refusal),
         }
     }
@@ -160,6 +164,19 @@ impl SetCall for Open {
             Reply::Refused(refusal) => refuse(&opener.shard, packet, refusal),
             other => Err(unexpected(&other)),
         }
+    }
+}
+
+/// The failure of a call for a packet that its set does not have. A refusal is final, so it is
+/// `NotApplied` while the packet is paid and a worker has yet to create it.
+pub(super) async fn missing_packet(shards: &SetShards, packet: PacketId) -> Failure {
+    let payment =
+        shards.ledger.read_linearizable(|state| LedgerView::over(state.rows).paid_packet(packet));
+
+    match payment.await {
+        Ok(Some(_)) => Failure::NotApplied("the packet is paid, but not created yet".to_owned()),
+        Ok(None) => Refusal::PacketUnknown.into(),
+        Err(failure) => failure,
     }
 }
 

@@ -21,7 +21,9 @@ use tercet_machine::{LoadError, RowSource};
 use crate::failure::{self, Failure, unexpected};
 use crate::limits::{IMMEDIATE_CREDIT_TIMEOUT, MAX_STALENESS};
 use crate::packet::RedPacket;
-use crate::packet::open::{CreditProgress, Grab, Open, OpenOutcome, PACKET_UNKNOWN};
+use crate::packet::open::{
+    CreditProgress, Grab, Open, OpenOutcome, PACKET_UNKNOWN, missing_packet,
+};
 use crate::packet::users::name_of;
 use crate::sets::{SetCall, SetShards};
 use crate::tenpay::ledger_writer::status_in_wallet;
@@ -324,7 +326,10 @@ impl SetCall for GetPacket {
             Some(view) if self.is_recent_enough(&view) => view,
             _ => {
                 let current = shard.read_linearizable(|state| read::packet(state.rows, packet));
-                current.await?.ok_or(Refusal::PacketUnknown)?
+                let Some(view) = current.await? else {
+                    return Err(missing_packet(shards, packet).await);
+                };
+                view
             }
         };
 

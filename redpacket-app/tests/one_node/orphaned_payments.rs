@@ -1,7 +1,7 @@
 //! A payment is orphaned if the ledger has debited the sender, but the packet is never created
 //! because the record that announces the payment is lost. Such a payment must be refunded.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tonic::transport::Endpoint;
 
 use crate::codes::ALREADY_EXISTS;
@@ -18,6 +18,43 @@ fn balance(node: &Node) -> Option<i64> {
     node.get(&format!("/api/balance?user={}", hex_id(1)), None).body["balance_fen"].as_i64()
 }
 
+fn direct_packet() -> Value {
+    json!({
+        "user": hex_id(1), "order": hex_id(ORDER), "kind": "direct", "recipients": [hex_id(2)],
+        "total_fen": 300, "shares": 1,
+    })
+}
+
+/// A refusal is final, so a phone would never ask for the packet again.
+#[test]
+fn a_packet_that_is_paid_and_not_yet_created_is_not_refused() {
+    let node = Node::start(&["--open-registration"]);
+    node.register(1, 1_000);
+    node.register(2, 0);
+    node.make_read_only(&PACKET_SHARDS);
+    let sent = node.post("/api/send", &direct_packet(), None);
+    assert_eq!((sent.status, sent.body["is_sent"].as_bool()), (200, Some(false)), "{sent:?}");
+    node.unlock();
+
+    let packet = sent.body["packet"].as_str().expect("an id");
+    let tap = json!({"user": hex_id(2), "packet": packet});
+    for reply in [
+        node.post("/api/grab", &tap, None),
+        node.post("/api/open", &tap, None),
+        node.get(&format!("/api/packet?user={}&packet={packet}", hex_id(2)), None),
+    ] {
+        assert_eq!(
+            (reply.status, &reply.body["outcome"]),
+            (503, &json!("not-applied")),
+            "{reply:?}"
+        );
+    }
+
+    // This node has no queue, so only a repeated send creates the packet.
+    assert_eq!(node.post("/api/send", &direct_packet(), None).body["is_sent"], true);
+    assert_eq!(node.post("/api/open", &tap, None).status, 200);
+}
+
 #[tokio::test]
 async fn payment_without_a_packet_is_refunded_once() {
     let node = Node::start(&FLAGS);
@@ -25,10 +62,7 @@ async fn payment_without_a_packet_is_refunded_once() {
     node.register(2, 0);
     // The creation of the packet fails, and there is no queue that could deliver the record later.
     node.make_read_only(&PACKET_SHARDS);
-    let packet = json!({
-        "user": hex_id(1), "order": hex_id(ORDER), "kind": "direct", "recipients": [hex_id(2)],
-        "total_fen": 300, "shares": 1,
-    });
+    let packet = direct_packet();
     let sent = node.post("/api/send", &packet, None);
     assert_eq!((sent.status, sent.body["is_sent"].as_bool()), (200, Some(false)), "{sent:?}");
     assert_eq!(balance(&node), Some(700));
