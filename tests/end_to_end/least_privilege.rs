@@ -248,6 +248,18 @@ fn a_policy_that_would_protect_nothing_by_mistake_is_refused() {
             team.is_refused(&format!("{command} --metadata sqs:Policy={policy}"), "Statement");
         }
     }
+
+    for policy in [
+        r#"{"redrivePermission":"DenyAll"}"#,
+        r#"{"RedrivePermission":"denyAll"}"#,
+        r#"{"redrivePermission":"denyAll""#,
+        r#"{"redrivePermission":"allowAll","sourceQueueArns":["arn:aws:sqs:us-east-1:0:a"]}"#,
+    ] {
+        for command in ["queue create new", "queue update q"] {
+            let line = format!("{command} --metadata sqs:RedriveAllowPolicy={policy}");
+            team.is_refused(&line, "allowAll, denyAll or byQueue");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -74,7 +74,10 @@ pub(crate) use self::access::key_ring::pair;
 pub(crate) use self::access::key_ring::{KeyError, KeyRing, LOCAL_KEY};
 pub(crate) use self::access::permissions::RequiredPermission;
 pub(crate) use self::access::rate_limits::RateLimits;
-pub(crate) use self::access::resource_policy::{Denials, POLICY_FORM, is_malformed_policy};
+pub(crate) use self::access::resource_policy::{
+    ALLOW_POLICY_FORM, Denials, POLICY_FORM, allows_dead_letters, is_malformed_allow_policy,
+    is_malformed_policy,
+};
 pub(crate) use self::access::session::{Claims, Session, SessionCredentials};
 pub(crate) use self::calls::admission::Throttled;
 pub(crate) use self::calls::forwarded_calls::ForwardedCalls;

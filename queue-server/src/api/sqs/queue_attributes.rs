@@ -17,13 +17,15 @@ use super::ids::queue_in_arn;
 use super::params::{Entries, Scalar, texts};
 use super::request::decode_json;
 use crate::config::Protection;
-use crate::service::{Denials, POLICY_FORM, is_malformed_policy};
+use crate::service::{
+    ALLOW_POLICY_FORM, Denials, POLICY_FORM, allows_dead_letters, is_malformed_allow_policy,
+    is_malformed_policy,
+};
 
 pub(super) const MAX_MESSAGE_BYTES: u32 = 1_048_576;
 pub(super) const MAX_VISIBILITY_S: u32 = 43_200;
 pub(super) const MAX_DELAY_S: u32 = 900;
 pub(super) const MAX_WAIT_S: u32 = 20;
-const MAX_ALLOWED_SOURCES: usize = 10;
 
 const CONTENT_DEDUPLICATION: &str = "ContentBasedDeduplication";
 const THROUGHPUT_LIMIT: &str = "FifoThroughputLimit";
@@ -126,7 +128,7 @@ impl SqsAttributeChange {
                 self.store(TARGET_ARN, &target_arn);
             }
             ALLOW_POLICY => {
-                parse_allowed_sources(value)?;
+                check_allow_policy(value)?;
                 self.store(name, value);
             }
             POLICY => {
@@ -408,9 +410,7 @@ impl SqsCall<'_> {
             return Err(invalid_redrive_policy(policy, reason));
         }
 
-        if let Some(allowed) = parse_allowed_sources(stored_attribute(&attributes, ALLOW_POLICY))?
-            && !allowed.iter().any(|name| name == source)
-        {
+        if !allows_dead_letters(stored_attribute(&attributes, ALLOW_POLICY), Some(source)) {
             let reason =
                 "The RedriveAllowPolicy of the dead letter target does not allow this queue.";
             return Err(invalid_redrive_policy(policy, reason));
@@ -488,26 +488,16 @@ fn redrive_policy_member(
     Err(invalid_redrive_policy(policy, &reason))
 }
 
-/// The queues that a `RedriveAllowPolicy` admits as sources, or `None` if it admits all queues.
-fn parse_allowed_sources(text: &str) -> SqsResult<Option<Vec<String>>> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-
+/// Checks the form of a `RedriveAllowPolicy`, and that its sources are the ARNs of queues.
+fn check_allow_policy(text: &str) -> SqsResult<()> {
     let policy: Value = decode_json(text.as_bytes()).map_err(|_| invalid_allow_policy(text))?;
-    let arns = policy["sourceQueueArns"].as_array().map_or(&[][..], Vec::as_slice);
-    match (policy["redrivePermission"].as_str(), arns.len()) {
-        (Some("allowAll"), 0) => Ok(None),
-        (Some("denyAll"), 0) | (Some("byQueue"), 1..=MAX_ALLOWED_SOURCES) => {
-            let mut names = Vec::with_capacity(arns.len());
-            for arn in arns {
-                let name = arn.as_str().and_then(queue_in_arn);
-                names.push(name.ok_or_else(|| invalid_allow_policy(text))?.to_owned());
-            }
-            Ok(Some(names))
-        }
-        _ => Err(invalid_allow_policy(text)),
+    let mut arns = policy["sourceQueueArns"].as_array().into_iter().flatten();
+    let has_bad_arn = arns.any(|arn| arn.as_str().and_then(queue_in_arn).is_none());
+
+    if has_bad_arn || is_malformed_allow_policy(text) {
+        return Err(invalid_allow_policy(text));
     }
+    Ok(())
 }
 
 fn invalid_redrive_policy(policy: &str, reason: &str) -> SqsError {
@@ -515,9 +505,7 @@ fn invalid_redrive_policy(policy: &str, reason: &str) -> SqsError {
 }
 
 fn invalid_allow_policy(policy: &str) -> SqsError {
-    let reason = "redrivePermission must be allowAll, denyAll or byQueue, and only byQueue has \
-                  sourceQueueArns, 1 to 10 of them.";
-    SqsError::invalid_value(ALLOW_POLICY, policy, reason)
+    SqsError::invalid_value(ALLOW_POLICY, policy, &format!("{ALLOW_POLICY_FORM}."))
 }
 
 fn unenforced_protection(name: &str, limitation: &str, setting: &str) -> SqsError {

@@ -12,6 +12,11 @@ pub(in crate::service) const REDRIVE_ALLOW_POLICY: &str = "sqs:RedriveAllowPolic
 pub(crate) const POLICY_FORM: &str =
     r#"a policy must be a JSON object like {"Statement": [{"Effect": "Allow" or "Deny", ...}]}"#;
 
+/// What is wrong with a policy for which [`is_malformed_allow_policy`] is true.
+pub(crate) const ALLOW_POLICY_FORM: &str = "redrivePermission must be allowAll, denyAll or byQueue, \
+                                            and only byQueue has sourceQueueArns, 1 to 10 of them";
+const MAX_ALLOWED_SOURCES: usize = 10;
+
 /// The actions that each permission stands for. An action that matches none of them counts as
 /// managing.
 const ACTIONS: [(Permission, &[&str]); 6] = [
@@ -139,9 +144,22 @@ fn matches_action(pattern: &str, action: &str) -> bool {
     }
 }
 
+/// Whether a text lacks the form of a `RedriveAllowPolicy`. An empty text stands for no policy, and
+/// is not malformed.
+pub(crate) fn is_malformed_allow_policy(policy: &str) -> bool {
+    let Ok(policy) = serde_json::from_str::<Value>(policy) else { return !policy.is_empty() };
+    let arns = policy["sourceQueueArns"].as_array().map_or(&[][..], Vec::as_slice);
+
+    match (policy["redrivePermission"].as_str(), arns.len()) {
+        (Some("allowAll" | "denyAll"), 0) => false,
+        (Some("byQueue"), 1..=MAX_ALLOWED_SOURCES) => !arns.iter().all(Value::is_string),
+        _ => true,
+    }
+}
+
 /// Whether a `RedriveAllowPolicy` lets the queue `source` use its queue for dead letters. `None`
 /// stands for a subscription. A list of queues cannot name one, so only `denyAll` refuses it.
-pub(in crate::service) fn allows_dead_letters(policy: &str, source: Option<&str>) -> bool {
+pub(crate) fn allows_dead_letters(policy: &str, source: Option<&str>) -> bool {
     let policy: Value = serde_json::from_str(policy).unwrap_or_default();
     let mut arns = one_or_many(&policy["sourceQueueArns"]).iter().filter_map(Value::as_str);
 

@@ -24,7 +24,8 @@ use crate::service::access::audit_log::AuditEntry;
 use crate::service::access::caller::Caller;
 use crate::service::access::permissions::ALL;
 use crate::service::access::resource_policy::{
-    Denials, POLICY_FORM, is_malformed_policy, policy_key,
+    ALLOW_POLICY_FORM, Denials, POLICY_FORM, REDRIVE_ALLOW_POLICY, is_malformed_allow_policy,
+    is_malformed_policy, policy_key,
 };
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::at_leader;
@@ -313,21 +314,28 @@ pub(in crate::service) fn denied_by<'a>(
     Ok(denials.without_tls)
 }
 
-/// The denials of the policy among these entries of the metadata. Refuses: `FieldUnusable` if it is
-/// malformed, because its author may rely on a `Deny` in it.
+/// The denials of the policy among these entries of the metadata. Refuses: `FieldUnusable` if it or
+/// a `RedriveAllowPolicy` is malformed, because its author may rely on what it denies.
 pub(in crate::service) fn denials_among<'a>(
     kind: NameKind,
     metadata: impl IntoIterator<Item = (&'a String, &'a String)>,
 ) -> ServiceResult<Denials> {
-    let Some((_, policy)) = metadata.into_iter().find(|(key, _)| *key == policy_key(kind)) else {
-        return Ok(Denials::default());
-    };
-
-    if is_malformed_policy(policy) {
-        let reason = format!("the metadata {:?} is invalid: {POLICY_FORM}", policy_key(kind));
-        return Err(ServiceRefusal::FieldUnusable.because(reason));
+    let mut denials = Denials::default();
+    for (key, policy) in metadata {
+        if key == policy_key(kind) {
+            if is_malformed_policy(policy) {
+                return Err(invalid_metadata(key, POLICY_FORM));
+            }
+            denials = Denials::of(policy);
+        } else if key == REDRIVE_ALLOW_POLICY && is_malformed_allow_policy(policy) {
+            return Err(invalid_metadata(key, ALLOW_POLICY_FORM));
+        }
     }
-    Ok(Denials::of(policy))
+    Ok(denials)
+}
+
+fn invalid_metadata(key: &str, form: &str) -> ServiceError {
+    ServiceRefusal::FieldUnusable.because(format!("the metadata {key:?} is invalid: {form}"))
 }
 
 /// What the stored policy of a queue or topic denies without TLS, as a bit set. Returns `None` if
