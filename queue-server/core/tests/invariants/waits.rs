@@ -9,7 +9,7 @@ use tercet_queue_core::{
 
 use crate::delivery_limits::{PAUSED, of_tenant, per_second};
 use crate::message_changes::{change, remote_address};
-use crate::migrations::{REMOTE, deliver_outbox, run_until_phase, start_migration};
+use crate::migrations::{REMOTE, deliver_outbox, run_until_idle, run_until_phase, start_migration};
 use crate::test_shard::{START, TestShard, in_lane, message};
 
 fn wait_of(test: &TestShard, id: MessageId) -> Option<Wait> {
@@ -124,6 +124,25 @@ fn new_message_of_a_group_waits_for_a_migration() {
     let id = remote.send_messages(queue, vec![in_lane("new", (4, "", "g"))])[0];
     assert_eq!(wait_of(&remote, id), Some(Wait::BehindMigration));
     assert_eq!(inspect(&remote, queue).waits, [Wait::BehindMigration]);
+}
+
+#[test]
+fn wait_behind_migrated_messages_is_listed_beside_that_of_another_group() {
+    let (mut local, queue) = TestShard::with_queue(Attributes::default());
+    let mut remote = TestShard::with_id(REMOTE);
+    local.send_messages(queue, vec![in_lane("old", (4, "", "g"))]);
+    start_migration(&mut local, REMOTE);
+    run_until_phase(&mut local, &mut remote, MigrationPhase::Backlog);
+    deliver_outbox(&mut local, &mut remote);
+    let queue = remote.machine().queue_id("orders").expect("it is open");
+    remote.send_messages(queue, vec![in_lane("new", (4, "", "g"))]);
+    run_until_idle(&mut local, &mut remote);
+
+    remote.send_messages(queue, vec![in_lane("other", (4, "", "h")); 2]);
+    remote.receive(queue, 10, 60_000);
+
+    let waits = inspect(&remote, queue).waits;
+    assert!(matches!(waits[..], [Wait::BehindInGroup(..), Wait::BehindMigration]), "{waits:?}");
 }
 
 #[test]
