@@ -29,6 +29,8 @@ use crate::tenpay::journal_publisher::JournalEncoder;
 const WORKER_STOP_TIMEOUT: Duration = Duration::from_millis(300);
 /// How often to check the replicas of a set that is not served.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often to check whether a replica of a served set has halted.
+const HALT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The replicas on this node.
 pub(crate) struct Host {
@@ -189,6 +191,7 @@ async fn serve(
             set.shards.is_given_up.send_replace(true);
         }
         () = stopped(&mut stop) => {}
+        never = hand_over_while_halted(&app.replica, &set.shards) => match never {},
         never = log_failed_workers(id, &mut workers) => match never {},
     }
 
@@ -202,6 +205,30 @@ async fn serve(
     // A closed replica stays listed for a moment.
     sleep(POLL_INTERVAL).await;
     id
+}
+
+/// While one replica of a set is halted, hands over the leadership of the other. Requests and
+/// workers follow the leaders, and most of them read both replicas.
+///
+/// The set is still served. If a shard has halted on all nodes, they all decline, so the other
+/// shard keeps its leader and its users.
+async fn hand_over_while_halted(node: &Arc<RaftNode>, shards: &SetShards) -> Infallible {
+    loop {
+        sleep(HALT_CHECK_INTERVAL).await;
+
+        let ledger = &shards.ledger.raft;
+        let packets = &shards.packets.raft;
+        hand_over_if(node, packets, ledger.is_halted());
+        hand_over_if(node, ledger, packets.is_halted());
+    }
+}
+
+fn hand_over_if<M: Machine>(node: &Arc<RaftNode>, replica: &RaftGroup<M>, is_unfit: bool) {
+    replica.decline_leadership(is_unfit);
+    if is_unfit && replica.is_leader() {
+        // This fails while no other voter can take over, and is then tried again.
+        spawn_leader_transfer(node, replica.id());
+    }
 }
 
 /// Logs each worker of a set that panics. The node keeps serving, because the same data would

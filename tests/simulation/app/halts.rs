@@ -1,48 +1,27 @@
 //! A replica that halts, because `apply` panics.
 
-use std::cell::Cell;
 use std::time::Duration;
 
-use redpacket_ledger::{Command, LedgerMachine, Reply};
-use tercet_machine::{Context, Interceptor, Machine as _, Rows, intercept};
-use tercet_runtime::simulation::Process;
+use redpacket_ledger::LedgerMachine;
+use redpacket_packets::SetId;
+use tercet_machine::intercept;
 use tokio::time::sleep;
 
 use super::plan::Plan;
 use super::run::run_plan;
 use crate::harness::cluster::Cluster;
 use crate::harness::http_client::check_ready_at;
+use crate::harness::node::Stop;
+use crate::harness::panics::{PANICKING_NODES, Panics};
 use crate::harness::server::Server;
-use crate::harness::world::EXPECTED_PANIC;
-
-thread_local! {
-    /// The node on which [`Panics`] does.
-    static PANICKING_NODE: Cell<Option<u64>> = const { Cell::new(None) };
-}
-
-struct Panics;
-
-impl Interceptor<LedgerMachine> for Panics {
-    fn apply(
-        &self,
-        machine: &mut LedgerMachine,
-        context: &Context,
-        command: Command,
-        rows: &mut Rows,
-    ) -> Reply {
-        let host = Process::current().map(|process| process.host().address());
-        let is_affected = PANICKING_NODE.get().is_some_and(|it| Some(Server::App.host(it)) == host);
-        assert!(!is_affected, "{EXPECTED_PANIC}");
-        machine.apply(context, command, rows)
-    }
-}
 
 /// The node reads its own replicas, and passes the calls of a set on only if one is damaged.
 #[test]
 fn a_node_whose_only_ledger_has_panicked_is_not_ready() {
     let halt_node = async |cluster: &Cluster| {
-        PANICKING_NODE.set(Some(3));
-        sleep(Duration::from_secs(10)).await;
+        // Every 5 s a snapshot repairs the replica for a moment. The checks fall between two.
+        PANICKING_NODES.set(&[3]);
+        sleep(Duration::from_secs(7)).await;
         for path in ["/readyz", "/readyz?set=0"] {
             let readiness = check_ready_at(Server::App.http_address(3), path).await;
             if readiness.is_ok() {
@@ -50,12 +29,66 @@ fn a_node_whose_only_ledger_has_panicked_is_not_ready() {
             }
         }
 
-        PANICKING_NODE.set(None);
+        let reason = cluster.check_ready(3).await.err().unwrap_or_default();
+        if !reason.contains("has halted") {
+            cluster.world.report(format!("a false reason for being unready: {reason}"));
+        }
+
+        PANICKING_NODES.set(&[]);
         cluster.wait_until_healthy().await.expect("a snapshot repairs the replica");
     };
 
+    run_with_one_set(halt_node);
+}
+
+/// Other nodes send the calls of a set to the leader of its packet shard.
+#[test]
+fn a_node_whose_ledger_has_panicked_hands_over_the_packet_shard() {
+    let packet_shard = SetId(0).packet_shard().0;
+    let halt_leader = async move |cluster: &Cluster| {
+        let (halted, _) = cluster.status().await.leader(packet_shard).expect("a leader");
+        PANICKING_NODES.set(vec![halted].leak());
+        sleep(Duration::from_secs(10)).await;
+
+        let leader = cluster.status().await.leader(packet_shard).map(|(node, _)| node);
+        if leader.is_none_or(|leader| leader == halted) {
+            cluster.world.report(format!("node {halted} has halted, and {leader:?} leads"));
+        }
+
+        PANICKING_NODES.set(&[]);
+        cluster.wait_until_healthy().await.expect("a snapshot repairs the replica");
+    };
+
+    run_with_one_set(halt_leader);
+}
+
+/// No node is a better leader then, and each change would interrupt the chats and the opens.
+#[test]
+fn the_packet_shard_keeps_its_leader_while_all_ledgers_are_halted() {
+    let packet_shard = SetId(0).packet_shard().0;
+    let halt_all = async move |cluster: &Cluster| {
+        PANICKING_NODES.set(&[1, 2, 3]);
+        sleep(Duration::from_secs(5)).await;
+
+        let before = cluster.status().await.leader(packet_shard).map(|(_, shard)| shard.term);
+        sleep(Duration::from_secs(10)).await;
+        let after = cluster.status().await.leader(packet_shard).map(|(_, shard)| shard.term);
+        if before.is_none() || before != after {
+            cluster.world.report(format!("the term has changed from {before:?} to {after:?}"));
+        }
+
+        PANICKING_NODES.set(&[]);
+        cluster.nodes().iter().for_each(|node| node.stop(Stop::Kill));
+        cluster.wait_until_healthy().await.expect("the nodes start without the bug");
+    };
+
+    run_with_one_set(halt_all);
+}
+
+fn run_with_one_set(nemesis: impl AsyncFnOnce(&Cluster) + Send + 'static) {
     let mut plan = Plan::quiet(1);
     plan.app.units = 1;
-    let report = run_plan(plan, || intercept(Panics), halt_node);
+    let bug = Panics { server: Server::App, every: 1 };
+    let report = run_plan(plan, || intercept::<LedgerMachine>(bug), nemesis);
     assert!(report.violations.is_empty(), "{report}");
 }

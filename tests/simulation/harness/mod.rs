@@ -28,6 +28,8 @@ pub(crate) mod liveness;
 pub(crate) mod nemesis;
 pub(crate) mod node;
 pub(crate) mod operator;
+#[cfg(feature = "slow")]
+pub(crate) mod panics;
 pub(crate) mod plan;
 pub(crate) mod seeds;
 pub(crate) mod server;

@@ -52,16 +52,24 @@ impl RaftNode {
             reasons.extend(self.start_up_reasons(&statuses));
         }
         if reasons.is_empty() && !self.can_serve_any_unit(&statuses, Lookups::Any) {
-            let reason = if statuses.iter().any(|status| self.is_too_stale(status)) {
-                "this node is behind the leaders of its shards"
-            } else {
-                "this node reaches no shard that has a leader and a majority"
-            };
-            reasons.push(reason.to_owned());
+            reasons.push(self.why_no_unit_is_served(&statuses));
         }
 
         self.was_ready.fetch_or(reasons.is_empty(), Ordering::Relaxed);
         reasons
+    }
+
+    fn why_no_unit_is_served(&self, statuses: &[ShardStatus]) -> String {
+        let halted =
+            statuses.iter().find(|status| status.halted.is_some() && !self.passes_calls_on(status));
+
+        if let Some(status) = halted {
+            format!("shard {}: the replica has halted", status.shard.0)
+        } else if statuses.iter().any(|status| self.is_too_stale(status)) {
+            "this node is behind the leaders of its shards".to_owned()
+        } else {
+            "this node reaches no shard that has a leader and a majority".to_owned()
+        }
     }
 
     /// A rolling restart waits for readiness, so a replica must first catch up with its leader. One
