@@ -78,8 +78,8 @@ pub(crate) enum DevCommand {
         #[arg(long, default_value = "KILL", value_parser = local::parse_signal)]
         signal: Signal,
     },
-    /// Start a stopped node with its data and addresses. Returns when it is ready, or exits with 1
-    /// if it runs, but no majority of the nodes does.
+    /// Start a stopped node with its data and addresses. Returns when it is ready. Exits with 1
+    /// if it finds no leader because no majority of the nodes runs.
     #[command(after_help = "Example: tercet dev start 2")]
     Start {
         /// Name of the node.
