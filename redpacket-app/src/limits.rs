@@ -99,7 +99,10 @@ pub(crate) const QUEUE_SEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// later.
 pub(crate) const WORKER_CREDIT_TIMEOUT: Duration = Duration::from_secs(4);
 /// A packet that is not created within this time after its payment is created by a worker.
+/// A call for a packet that is paid waits as long for its creation.
 pub(crate) const PACKET_CREATION_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How often such a call checks whether the packet exists.
+pub(crate) const PACKET_CREATION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout for booking a payer's pending credits before a payment is refused.
 pub(crate) const PENDING_CREDITS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of pending credits that are booked to cover one payment.

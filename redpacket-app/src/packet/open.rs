@@ -22,11 +22,14 @@ use redpacket_packets::read::{self, GrabResult};
 use redpacket_packets::{
     Command, Credit, CreditState, OpenPacket, PacketId, Refusal, Reply, UserId,
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
 use crate::failure::{self, Failure, unexpected};
-use crate::limits::{COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT, QUEUE_CONFIRMATION_WAIT};
+use crate::limits::{
+    COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT, PACKET_CREATION_POLL_INTERVAL,
+    PACKET_CREATION_TIMEOUT, QUEUE_CONFIRMATION_WAIT,
+};
 use crate::overload::LoadMonitor;
 use crate::overload::degradation::Degradation;
 use crate::packet::RedPacket;
@@ -112,6 +115,10 @@ impl SetCall for Grab {
             shard.catch_up().await?;
             result = self.read_local(shard)?;
         }
+        if matches!(result, GrabResult::Refused(Refusal::PacketUnknown)) {
+            wait_for_creation(&red_packet.shards, self.packet).await?;
+            result = self.read_local(shard)?;
+        }
 
         match result {
             GrabResult::Available { shares, needs_passphrase } => {
@@ -119,9 +126,6 @@ impl SetCall for Grab {
             }
             GrabResult::Claimed(credit) => {
                 Ok(OpenOutcome::Claimed { credit, progress: CreditProgress::Waiting })
-            }
-            GrabResult::Refused(Refusal::PacketUnknown) => {
-                Err(missing_packet(&red_packet.shards, self.packet).await)
             }
             GrabResult::Refused(refusal) => refuse(shard, self.packet, refusal),
         }
@@ -167,17 +171,26 @@ impl SetCall for Open {
     }
 }
 
-/// The failure of a call for a packet that its set does not have. A refusal is final, so it is
-/// `NotApplied` while the packet is paid and a worker has yet to create it.
-pub(super) async fn missing_packet(shards: &SetShards, packet: PacketId) -> Failure {
-    let payment =
-        shards.ledger.read_linearizable(|state| LedgerView::over(state.rows).paid_packet(packet));
+/// Waits for a packet that is paid, but not created yet. A refusal is final, so only a packet that
+/// the local rows lack after this call is unknown. Errors: `NotApplied`.
+pub(super) async fn wait_for_creation(shards: &SetShards, packet: PacketId) -> Result<(), Failure> {
+    let SetShards { ledger, packets, .. } = shards;
 
-    match payment.await {
-        Ok(Some(_)) => Failure::NotApplied("the packet is paid, but not created yet".to_owned()),
-        Ok(None) => Refusal::PacketUnknown.into(),
-        Err(failure) => failure,
+    let payment =
+        ledger.read_linearizable(|state| LedgerView::over(state.rows).paid_packet(packet));
+    if payment.await?.is_none() {
+        // The packet may have been created and emptied meanwhile.
+        return packets.catch_up().await;
     }
+
+    let deadline = Instant::now() + PACKET_CREATION_TIMEOUT;
+    while packets.read_local(|state| read::packet(state.rows, packet))?.is_none() {
+        if Instant::now() >= deadline {
+            return Err(Failure::NotApplied("the packet is paid, but not created yet".to_owned()));
+        }
+        sleep(PACKET_CREATION_POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Turns a refusal into the result of the call. "Sold out" is a reply that lists the users with a

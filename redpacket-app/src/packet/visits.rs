@@ -22,7 +22,7 @@ use crate::failure::{self, Failure, unexpected};
 use crate::limits::{IMMEDIATE_CREDIT_TIMEOUT, MAX_STALENESS};
 use crate::packet::RedPacket;
 use crate::packet::open::{
-    CreditProgress, Grab, Open, OpenOutcome, PACKET_UNKNOWN, missing_packet,
+    CreditProgress, Grab, Open, OpenOutcome, PACKET_UNKNOWN, wait_for_creation,
 };
 use crate::packet::users::name_of;
 use crate::sets::{SetCall, SetShards};
@@ -324,13 +324,7 @@ impl SetCall for GetPacket {
             shard.read_bounded_stale(MAX_STALENESS, |state| read::packet(state.rows, packet));
         let view = match stale.await? {
             Some(view) if self.is_recent_enough(&view) => view,
-            _ => {
-                let current = shard.read_linearizable(|state| read::packet(state.rows, packet));
-                let Some(view) = current.await? else {
-                    return Err(missing_packet(shards, packet).await);
-                };
-                view
-            }
+            _ => read_current_packet(shards, packet).await?,
         };
 
         if !may_see(&view, user, membership) {
@@ -338,6 +332,18 @@ impl SetCall for GetPacket {
         }
         Ok(view)
     }
+}
+
+/// Reads a packet with all claims that were acknowledged. Refuses: `PacketUnknown`.
+async fn read_current_packet(shards: &SetShards, packet: PacketId) -> Result<PacketView, Failure> {
+    let shard = &shards.packets;
+    if let Some(view) = shard.read_linearizable(|state| read::packet(state.rows, packet)).await? {
+        return Ok(view);
+    }
+
+    wait_for_creation(shards, packet).await?;
+    let view = shard.read_local(|state| read::packet(state.rows, packet))?;
+    Ok(view.ok_or(Refusal::PacketUnknown)?)
 }
 
 /// The chat of a packet. Refuses: `PacketUnknown`.

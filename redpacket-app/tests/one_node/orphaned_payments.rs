@@ -1,6 +1,8 @@
 //! A payment is orphaned if the ledger has debited the sender, but the packet is never created
 //! because the record that announces the payment is lost. Such a payment must be refunded.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 use tonic::transport::Endpoint;
 
@@ -51,8 +53,13 @@ fn a_packet_that_is_paid_and_not_yet_created_is_not_refused() {
     }
 
     // This node has no queue, so only a repeated send creates the packet.
-    assert_eq!(node.post("/api/send", &direct_packet(), None).body["is_sent"], true);
-    assert_eq!(node.post("/api/open", &tap, None).status, 200);
+    // An open that comes just before it waits, and is not counted as a fault of the server.
+    std::thread::scope(|scope| {
+        let open = scope.spawn(|| node.post("/api/open", &tap, None));
+        std::thread::sleep(Duration::from_millis(100));
+        assert_eq!(node.post("/api/send", &direct_packet(), None).body["is_sent"], true);
+        assert_eq!(open.join().expect("it does not panic").status, 200);
+    });
 }
 
 #[tokio::test]
