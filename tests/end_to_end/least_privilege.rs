@@ -254,6 +254,7 @@ fn a_policy_that_would_protect_nothing_by_mistake_is_refused() {
         r#"{"RedrivePermission":"denyAll"}"#,
         r#"{"redrivePermission":"denyAll""#,
         r#"{"redrivePermission":"allowAll","sourceQueueArns":["arn:aws:sqs:us-east-1:0:a"]}"#,
+        r#"{"redrivePermission":"allowAll","sourceQueueArns":"arn:aws:sqs:us-east-1:0:a"}"#,
     ] {
         for command in ["queue create new", "queue update q"] {
             let line = format!("{command} --metadata sqs:RedriveAllowPolicy={policy}");

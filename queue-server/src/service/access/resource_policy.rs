@@ -148,7 +148,11 @@ fn matches_action(pattern: &str, action: &str) -> bool {
 /// is not malformed.
 pub(crate) fn is_malformed_allow_policy(policy: &str) -> bool {
     let Ok(policy) = serde_json::from_str::<Value>(policy) else { return !policy.is_empty() };
-    let arns = policy["sourceQueueArns"].as_array().map_or(&[][..], Vec::as_slice);
+    let arns = match &policy["sourceQueueArns"] {
+        Value::Null => &[][..],
+        Value::Array(arns) => arns,
+        _ => return true,
+    };
 
     match (policy["redrivePermission"].as_str(), arns.len()) {
         (Some("allowAll" | "denyAll"), 0) => false,
