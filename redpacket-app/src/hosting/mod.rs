@@ -208,27 +208,46 @@ async fn serve(
 }
 
 /// While one replica of a set is halted, hands over the leadership of the other. Requests and
-/// workers follow the leaders, and most of them read both replicas.
-///
-/// The set is still served. If a shard has halted on all nodes, they all decline, so the other
-/// shard keeps its leader and its users.
+/// workers follow the leaders, and most of them read both replicas. The set is still served,
+/// because the shard may have halted on all nodes.
 async fn hand_over_while_halted(node: &Arc<RaftNode>, shards: &SetShards) -> Infallible {
+    let ledger = &shards.ledger.raft;
+    let packets = &shards.packets.raft;
+
     loop {
         sleep(HALT_CHECK_INTERVAL).await;
 
-        let ledger = &shards.ledger.raft;
-        let packets = &shards.packets.raft;
-        hand_over_if(node, packets, ledger.is_halted());
-        hand_over_if(node, ledger, packets.is_halted());
+        match (ledger.is_halted(), packets.is_halted()) {
+            (true, false) => hand_over_to_leader_of(node, ledger, packets),
+            (false, true) => hand_over_to_leader_of(node, packets, ledger),
+            _ => {}
+        }
     }
 }
 
-fn hand_over_if<M: Machine>(node: &Arc<RaftNode>, replica: &RaftGroup<M>, is_unfit: bool) {
-    replica.decline_leadership(is_unfit);
-    if is_unfit && replica.is_leader() {
-        // This fails while no other voter can take over, and is then tried again.
-        spawn_leader_transfer(node, replica.id());
+/// If this node leads `working`, transfers that to the leader of `halted`. A halted leader steps
+/// down for any replica that can do better, so no node is fitter than that one.
+fn hand_over_to_leader_of(
+    node: &Arc<RaftNode>,
+    halted: &RaftGroup<impl Machine>,
+    working: &RaftGroup<impl Machine>,
+) {
+    let Some(successor) = halted.status().leader else { return };
+    if successor == node.node() || !working.is_leader() {
+        return;
     }
+
+    let node = Arc::clone(node);
+    let shard = working.id();
+    tercet_runtime::spawn(async move {
+        // This fails while the successor cannot take over, and is then tried again.
+        if node.transfer_leader(shard, Some(successor)).await.is_ok() {
+            tracing::warn!(
+                shard = shard.0,
+                "the other shard of the set has halted here: transferring the leadership"
+            );
+        }
+    });
 }
 
 /// Logs each worker of a set that panics. The node keeps serving, because the same data would
