@@ -279,8 +279,13 @@ impl RaftNetworkV2<Config> for Peer {
         rpc: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        read_vote_response(self.send_control_request(&Request::PreVote(rpc), &option).await?)
-            .map_err(bad_response)
+        let body = self.send_control_request(&Request::PreVote(rpc), &option).await?;
+        let mut response = read_vote_response(body).map_err(bad_response)?;
+
+        // Openraft ends the round at a refusal with a higher vote, and adopts that vote as
+        // uncommitted. A committed one would stay higher, and end every later round too.
+        response.vote.committed = false;
+        Ok(response)
     }
 
     async fn full_snapshot(
