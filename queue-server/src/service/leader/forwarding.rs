@@ -386,6 +386,7 @@ mod tests {
         assert!(!PublishRequest::default().is_repeatable());
         assert!(!PurgeQueueRequest::default().is_repeatable());
         assert!(!AckRequest::default().is_repeatable());
+        assert!(!ChangeFlowsRequest::default().is_repeatable());
     }
 
     #[test]

@@ -39,6 +39,9 @@ pub(crate) trait LeaderCall: RequestMessage {
     fn shorten_wait(&mut self, _waited: Duration) {}
 
     /// Whether a call without a request id may be sent again although it may have been applied.
+    ///
+    /// The first attempt may arrive long after the second has succeeded. So this is false for a
+    /// call that sets a value: it would undo the caller's later changes.
     fn is_idempotent(&self) -> bool {
         false
     }

@@ -310,10 +310,6 @@ impl ServiceOperation for ChangeFlowsRequest {
 }
 
 impl LeaderCall for ChangeFlowsRequest {
-    fn is_idempotent(&self) -> bool {
-        self.change() != FlowChange::Delete
-    }
-
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
         flows::changes::change_flows_in(leader, self).boxed()
     }

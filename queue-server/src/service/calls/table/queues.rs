@@ -208,10 +208,6 @@ impl LeaderCall for WithAuthor<PutScheduleRequest> {
         Some((NameKind::Queue, &self.call.queue))
     }
 
-    fn is_idempotent(&self) -> bool {
-        true
-    }
-
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
         schedules::put_schedule_in(leader, self).boxed()
     }
