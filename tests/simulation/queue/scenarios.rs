@@ -68,6 +68,20 @@ fn leaders_are_not_replaced_for_ever_while_all_links_drop_large_packets() {
     assert!(report.violations.is_empty(), "{report}");
 }
 
+/// The only node that can win never heard the last leader, whose refusal always arrives first.
+#[test]
+fn the_refusal_of_a_leader_that_cannot_commit_does_not_prevent_an_election() {
+    let report = run_seed(14_346_608_627_513_094_195);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
+/// A forwarded declaration is delayed by a broken link until the schedule has been deleted.
+#[test]
+fn a_declaration_that_arrives_late_was_not_reported_as_done() {
+    let report = run_seed(14_346_608_627_513_094_207);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
 #[test]
 fn a_leader_that_loses_many_packets_is_replaced() {
     let lose_packets = async |cluster: &Cluster| {
