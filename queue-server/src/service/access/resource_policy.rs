@@ -162,8 +162,13 @@ pub(crate) fn is_malformed_allow_policy(policy: &str) -> bool {
 }
 
 /// Whether a `RedriveAllowPolicy` lets the queue `source` use its queue for dead letters. `None`
-/// stands for a subscription. A list of queues cannot name one, so only `denyAll` refuses it.
+/// stands for a subscription. A list of queues cannot name one, so only `denyAll` refuses it. A
+/// malformed policy allows nobody.
 pub(crate) fn allows_dead_letters(policy: &str, source: Option<&str>) -> bool {
+    if is_malformed_allow_policy(policy) {
+        return false;
+    }
+
     let policy: Value = serde_json::from_str(policy).unwrap_or_default();
     let mut arns = one_or_many(&policy["sourceQueueArns"]).iter().filter_map(Value::as_str);
 
@@ -205,5 +210,19 @@ mod tests {
             );
         }
         assert_eq!(Denials::of(""), Denials::default());
+    }
+
+    #[test]
+    fn a_malformed_allow_policy_allows_nobody() {
+        for (policy, is_allowed) in [
+            ("", true),
+            (r#"{"redrivePermission": "allowAll"}"#, true),
+            (r#"{"redrivePermission": "denyall"}"#, false),
+            (r#"{"redrivePermission": "byQueue"}"#, false),
+            ("denyAll", false),
+        ] {
+            assert_eq!(allows_dead_letters(policy, Some("orders")), is_allowed, "{policy}");
+            assert_eq!(allows_dead_letters(policy, None), is_allowed, "{policy}");
+        }
     }
 }
