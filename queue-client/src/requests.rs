@@ -142,6 +142,9 @@ impl RetryableRequest for StartRedriveRequest {}
 impl RetryableRequest for StopRedriveRequest {}
 impl RetryableRequest for MigrateQueueRequest {}
 impl RetryableRequest for CancelMigrationRequest {}
+impl RetryableRequest for PutScheduleRequest {}
+impl RetryableRequest for DeleteScheduleRequest {}
+impl RetryableRequest for PauseScheduleRequest {}
 impl RetryableRequest for CreateTopicRequest {}
 impl RetryableRequest for SetTopicAttributesRequest {}
 impl RetryableRequest for DeleteTopicRequest {}
@@ -156,18 +159,6 @@ impl RetryableRequest for ChangeMessagesRequest {
     fn is_partly_refused(reply: &ChangeMessagesReply) -> bool {
         reply.results.iter().any(|result| result.refusal != 0)
     }
-}
-
-impl RetryableRequest for PutScheduleRequest {
-    const IS_WRITE: bool = true;
-}
-
-impl RetryableRequest for DeleteScheduleRequest {
-    const IS_WRITE: bool = true;
-}
-
-impl RetryableRequest for PauseScheduleRequest {
-    const IS_WRITE: bool = true;
 }
 
 impl RetryableRequest for RunScheduleRequest {

@@ -16,7 +16,8 @@ impl Client {
     /// Errors: `Refused`, if the queue does not exist, or if the name, the cron expression, the
     /// time zone or the message is invalid.
     pub async fn put_schedule(&self, queue: &str, schedule: Schedule) -> Result<u64, Error> {
-        let request = PutScheduleRequest { queue: queue.to_owned(), schedule: Some(schedule) };
+        let request =
+            PutScheduleRequest { queue: queue.to_owned(), schedule: Some(schedule), request: None };
         Ok(self.run(request, CallTarget::Queue(queue)).await?.next_ms)
     }
 
@@ -46,8 +47,12 @@ impl Client {
         name: &str,
         paused: bool,
     ) -> Result<(), Error> {
-        let request =
-            PauseScheduleRequest { queue: queue.to_owned(), name: name.to_owned(), paused };
+        let request = PauseScheduleRequest {
+            queue: queue.to_owned(),
+            name: name.to_owned(),
+            paused,
+            request: None,
+        };
         self.run(request, CallTarget::Queue(queue)).await.map(drop)
     }
 
@@ -69,7 +74,8 @@ impl Client {
     ///
     /// Errors: `Refused`, if the queue or the schedule does not exist.
     pub async fn delete_schedule(&self, queue: &str, name: &str) -> Result<(), Error> {
-        let request = DeleteScheduleRequest { queue: queue.to_owned(), name: name.to_owned() };
+        let request =
+            DeleteScheduleRequest { queue: queue.to_owned(), name: name.to_owned(), request: None };
         self.run(request, CallTarget::Queue(queue)).await.map(drop)
     }
 }

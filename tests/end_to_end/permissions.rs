@@ -107,9 +107,9 @@ fn queue_methods() -> Vec<MethodCase> {
         "ChangeMessages" "m" ChangeMessagesRequest { queue: name(), ..Default::default() };
 
         ["queue.v1.Schedules"]
-        "PutSchedule" "" PutScheduleRequest { queue: name(), schedule: None };
+        "PutSchedule" "" PutScheduleRequest { queue: name(), ..Default::default() };
         "ListSchedules" "m" ListSchedulesRequest { queue: name(), ..Default::default() };
-        "DeleteSchedule" "m" DeleteScheduleRequest { queue: name(), name: name() };
+        "DeleteSchedule" "m" DeleteScheduleRequest { queue: name(), name: name(), request: None };
         "PauseSchedule" "mp" PauseScheduleRequest { queue: name(), ..Default::default() };
         "RunSchedule" "m" RunScheduleRequest { queue: name(), ..Default::default() };
 

@@ -212,6 +212,48 @@ async fn the_retry_of_a_receive_that_lacked_a_data_key_gets_no_message_without_a
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_late_copy_of_a_call_does_not_change_a_schedule_again() {
+    let node = TestNode::start().await;
+    node.create("q", QueueAttributes::default()).await;
+    let list = ListSchedulesRequest { queue: "q".to_owned(), ..Default::default() };
+
+    let schedule = Schedule {
+        name: "s".to_owned(),
+        cron: "0 0 1 1 *".to_owned(),
+        body: "new year".into(),
+        ..Default::default()
+    };
+    let put = PutScheduleRequest {
+        queue: "q".to_owned(),
+        schedule: Some(schedule),
+        request: Some(node.new_request_id("q").await),
+    };
+    let delete = DeleteScheduleRequest {
+        queue: "q".to_owned(),
+        name: "s".to_owned(),
+        request: Some(node.new_request_id("q").await),
+    };
+    node.run(put.clone()).await;
+    node.run(delete.clone()).await;
+    node.run(put.clone()).await;
+    assert_eq!(node.run(list.clone()).await.schedules, []);
+
+    let pause = PauseScheduleRequest {
+        queue: "q".to_owned(),
+        name: "s".to_owned(),
+        paused: true,
+        request: Some(node.new_request_id("q").await),
+    };
+    node.run(PutScheduleRequest { request: None, ..put }).await;
+    node.run(pause.clone()).await;
+    node.run(PauseScheduleRequest { paused: false, request: None, ..pause.clone() }).await;
+    node.run(pause).await;
+    node.run(delete).await;
+    let schedules = node.run(list).await.schedules;
+    assert_eq!(schedules.iter().map(|status| status.paused).collect::<Vec<_>>(), [false]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_notification_fits_into_a_reply_or_its_publish_is_refused() {
     let node = TestNode::start().await;
     let caller = Caller::keyless("test", Origin::LOCAL);

@@ -181,7 +181,8 @@ async fn call_queue(meter: &mut Meter<'_>, client: &Client) {
             body: "x".into(),
             ..Schedule::default()
         };
-        let request = PutScheduleRequest { queue: queue(), schedule: Some(schedule) };
+        let request =
+            PutScheduleRequest { queue: queue(), schedule: Some(schedule), request: None };
         meter.expect_refusal(request, refusal).await;
     }
 }

@@ -253,7 +253,12 @@ impl Bystander<'_> {
             body: r#"{"due":"<tercet.due-at>"}"#.into(),
             ..Schedule::default()
         };
-        self.grpc(&PutScheduleRequest { queue: queue.to_owned(), schedule: Some(schedule) }).await
+        self.grpc(&PutScheduleRequest {
+            queue: queue.to_owned(),
+            schedule: Some(schedule),
+            request: None,
+        })
+        .await
     }
 
     async fn set_quota(&self, quota: Quota) -> Result<(), String> {

@@ -46,7 +46,7 @@ pub(crate) async fn put(run: &Run, queue: Queue) -> bool {
         ..Schedule::default()
     };
     let queue = queue.name().to_owned();
-    insist(run, &PutScheduleRequest { queue, schedule: Some(schedule) }).await
+    insist(run, &PutScheduleRequest { queue, schedule: Some(schedule), request: None }).await
 }
 
 /// Each due time of [`Queue::Scheduled`] has to send, whatever fails.
@@ -102,7 +102,11 @@ pub(crate) async fn keep_pausing(run: Rc<Run>) {
 
 async fn set_paused(run: &Run, paused: bool) -> Call {
     let queue = Queue::Paced.name().to_owned();
-    call_any_node(run, &PauseScheduleRequest { queue, name: NAME.to_owned(), paused }).await
+    call_any_node(
+        run,
+        &PauseScheduleRequest { queue, name: NAME.to_owned(), paused, request: None },
+    )
+    .await
 }
 
 /// Whether a consumer has had the message of this due time, or of a later one.
@@ -116,7 +120,11 @@ async fn wait_for_message(run: &Run, queue: Queue, number: u64) {
 
 /// Deletes a schedule, and records a send for each due time until `extra_s` seconds from now.
 async fn finish(run: &Run, queue: Queue, extra_s: u64, outcome_at: impl Fn(u64) -> Outcome) {
-    let request = DeleteScheduleRequest { queue: queue.name().to_owned(), name: NAME.to_owned() };
+    let request = DeleteScheduleRequest {
+        queue: queue.name().to_owned(),
+        name: NAME.to_owned(),
+        request: None,
+    };
     insist(run, &request).await;
     for number in 0..=now().as_secs() + 1 + extra_s {
         let due = Duration::from_secs(number);

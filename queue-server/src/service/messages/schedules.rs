@@ -95,7 +95,7 @@ pub(in crate::service) async fn put_schedule_in(
     let shard = leader.shard;
     let given = checked_schedule(call.schedule.ok_or(ServiceRefusal::ValueMissing)?)?;
 
-    let (queue, _) = leader.resolve_ids(&call.queue, None).await?;
+    let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
     let now = shard.read_stale(|view| view.now)?;
     let next = find_due_time(leader.service, &call.queue, &given, now, now).await?;
     let next = next.ok_or_else(|| never_due(&given))?;
@@ -106,7 +106,7 @@ pub(in crate::service) async fn put_schedule_in(
     let message = message_for(&call.queue, given, next)?;
     shard.with_machine(|machine| machine.check_scheduled_size(queue, &message))??;
 
-    leader.propose_change(RequestId::NONE, &command).await?;
+    leader.propose_change(request, &command).await?;
     Ok(PutScheduleReply { next_ms: next.0 })
 }
 
@@ -196,9 +196,9 @@ fn schedule_status(service: &QueueService, schedule: &Schedule) -> ServiceResult
 
 pub(in crate::service) async fn delete_schedule_in(
     leader: ShardLeader<'_>,
-    DeleteScheduleRequest { queue, name }: DeleteScheduleRequest,
+    DeleteScheduleRequest { queue, name, request }: DeleteScheduleRequest,
 ) -> ServiceResult<DeleteScheduleReply> {
-    let (queue, request) = leader.resolve_ids(&queue, None).await?;
+    let (queue, request) = leader.resolve_ids(&queue, request).await?;
     leader.propose_change(request, &Command::DeleteSchedule { queue, name }).await?;
     Ok(DeleteScheduleReply {})
 }
@@ -207,7 +207,7 @@ pub(in crate::service) async fn pause_schedule_in(
     leader: ShardLeader<'_>,
     call: PauseScheduleRequest,
 ) -> ServiceResult<PauseScheduleReply> {
-    let (queue, request) = leader.resolve_ids(&call.queue, None).await?;
+    let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
     let name = call.name;
 
     let command = if call.paused {
