@@ -218,8 +218,8 @@ async fn hand_over_while_halted(node: &Arc<RaftNode>, shards: &SetShards) -> Inf
         sleep(HALT_CHECK_INTERVAL).await;
 
         match (ledger.is_halted(), packets.is_halted()) {
-            (true, false) => hand_over_to_leader_of(node, ledger, packets),
-            (false, true) => hand_over_to_leader_of(node, packets, ledger),
+            (true, false) => hand_over_to_leader_of(node, ledger, packets).await,
+            (false, true) => hand_over_to_leader_of(node, packets, ledger).await,
             _ => {}
         }
     }
@@ -227,13 +227,18 @@ async fn hand_over_while_halted(node: &Arc<RaftNode>, shards: &SetShards) -> Inf
 
 /// If this node leads `working`, transfers that to the leader of `halted`. A halted leader steps
 /// down for any replica that can do better, so no node is fitter than that one.
-fn hand_over_to_leader_of(
+async fn hand_over_to_leader_of(
     node: &Arc<RaftNode>,
     halted: &RaftGroup<impl Machine>,
     working: &RaftGroup<impl Machine>,
 ) {
     let Some(successor) = halted.status().leader else { return };
     if successor == node.node() || !working.is_leader() {
+        return;
+    }
+
+    // A transfer that the successor refuses would stop the shard until an election.
+    if !working.accepts_leadership(successor).await {
         return;
     }
 
@@ -244,6 +249,7 @@ fn hand_over_to_leader_of(
         if node.transfer_leader(shard, Some(successor)).await.is_ok() {
             tracing::warn!(
                 shard = shard.0,
+                successor,
                 "the other shard of the set has halted here: transferring the leadership"
             );
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use redpacket_ledger::LedgerMachine;
 use redpacket_packets::SetId;
 use tercet_machine::intercept;
+use tercet_proto::admin::v1::DrainRequest;
 use tokio::time::sleep;
 
 use super::plan::Plan;
@@ -83,6 +84,41 @@ fn the_packet_shard_keeps_its_leader_while_all_ledgers_are_halted() {
     };
 
     run_with_one_set(halt_all);
+}
+
+/// As in an upgrade: only the drained node can apply the ledger's entries. It would refuse the
+/// packet shard, and each such transfer would stop that shard until an election.
+#[test]
+fn a_drained_node_leads_only_the_shard_that_has_halted_on_all_others() {
+    let ledger_shard = SetId(0).ledger_shard().0;
+    let packet_shard = SetId(0).packet_shard().0;
+    let halt_others = async move |cluster: &Cluster| {
+        cluster.call(3, &DrainRequest { drained: true }).await.expect("a drain");
+        sleep(Duration::from_secs(2)).await;
+
+        PANICKING_NODES.set(&[1, 2]);
+        let leads_ledger = async || {
+            let (leader, _) = cluster.status().await.leader(ledger_shard)?;
+            (leader == 3).then_some(())
+        };
+        if cluster.world.wait_for(leads_ledger).await.is_none() {
+            cluster.world.report("the only working ledger does not lead".to_owned());
+        }
+
+        let before = cluster.status().await.leader(packet_shard).map(|(_, shard)| shard.term);
+        sleep(Duration::from_secs(3)).await;
+        let after = cluster.status().await.leader(packet_shard).map(|(_, shard)| shard.term);
+        if before.is_none() || before != after {
+            cluster.world.report(format!("the term has changed from {before:?} to {after:?}"));
+        }
+
+        PANICKING_NODES.set(&[]);
+        cluster.call(3, &DrainRequest { drained: false }).await.expect("the end of the drain");
+        cluster.nodes().iter().for_each(|node| node.stop(Stop::Kill));
+        cluster.wait_until_healthy().await.expect("the nodes start without the bug");
+    };
+
+    run_with_one_set(halt_others);
 }
 
 fn run_with_one_set(nemesis: impl AsyncFnOnce(&Cluster) + Send + 'static) {

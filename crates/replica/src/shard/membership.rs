@@ -468,6 +468,14 @@ impl<M: Machine> RaftGroup<M> {
     pub fn alive_members(&self) -> BTreeSet<u64> {
         member_progress(self).map(|members| members.alive).unwrap_or_default()
     }
+
+    /// Asks the member `node` whether it would take over the leadership. A drained or halted one
+    /// would not. Returns `false` if it does not answer.
+    pub async fn accepts_leadership(&self, node: u64) -> bool {
+        let member = self.members().into_iter().find(|(member, _)| *member == node);
+        let Some((_, address)) = member else { return false };
+        hello_at(self, &address).await.is_some_and(|hello| !hello.declines_leadership)
+    }
 }
 
 /// Whether this node leads, and a live member needs a snapshot because it lacks purged entries.
@@ -487,7 +495,7 @@ pub(super) async fn best_successor<M: Machine>(shard: &RaftGroup<M>) -> Option<u
         if shard.0.transport.is_link_broken(address) {
             continue;
         }
-        if hello_at(shard, address).await.is_some_and(|hello| !hello.declines_leadership) {
+        if shard.accepts_leadership(node).await {
             return Some(node);
         }
     }

@@ -67,7 +67,7 @@ impl<M: Machine> RpcHandler<M> {
     ) -> Result<Bytes, ShardError> {
         let raft = &self.shard.0.raft;
         match request {
-            Request::TransferLeader(transfer) if !self.accepts_transfer(&transfer) => {
+            Request::TransferLeader(transfer) if !self.accepts_transfer(&transfer).await => {
                 Err(ShardError::MayNotLead)
             }
             Request::Vote(vote) | Request::PreVote(vote)
@@ -172,8 +172,15 @@ impl<M: Machine> RpcHandler<M> {
 
     /// A node that is drained or has stepped down refuses a transfer to itself. It must still
     /// accept the announcement of a transfer to another node.
-    fn accepts_transfer(&self, transfer: &TransferLeaderRequest<Config>) -> bool {
-        *transfer.to_node_id() != self.shard.0.node || self.shard.0.leadership.may_lead()
+    async fn accepts_transfer(&self, transfer: &TransferLeaderRequest<Config>) -> bool {
+        let leadership = &self.shard.0.leadership;
+        if *transfer.to_node_id() != self.shard.0.node || leadership.may_lead() {
+            return true;
+        }
+
+        // A halted leader turns to a drained node only if no other can apply its entries.
+        let leader = transfer.from_leader().leader_id.node_id;
+        leadership.is_drained() && !self.shard.accepts_leadership(leader).await
     }
 
     /// Starts or resumes a snapshot transfer, and returns how many bytes of each file have arrived.
