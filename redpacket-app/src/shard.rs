@@ -12,7 +12,8 @@
 //! commit index and waits until it has applied that entry; concurrent reads share one such request.
 //! A read writes nothing to the Raft log, so a read-only shard can be read too.
 //!
-//! Commands have idempotency keys, so it is safe to retry them until they get a reply or time out.
+//! Most commands have idempotency keys, so it is safe to retry them until they get a reply or time
+//! out. See [`AppMachine::is_repeatable`] for the others.
 //!
 //! State machines have no clock. The *time of a shard* is the timestamp that its leader wrote into
 //! the last applied log entry.
@@ -49,6 +50,12 @@ pub(crate) trait AppMachine: Machine {
 
     /// Refuses a command that is above a limit of size.
     fn check_sizes(command: &Self::Command) -> Result<(), Failure>;
+
+    /// Whether a command may be proposed again although it may have been applied.
+    ///
+    /// The first attempt may arrive long after the second has succeeded. So this is false for a
+    /// command that would then undo the caller's later changes.
+    fn is_repeatable(command: &Self::Command) -> bool;
 }
 
 impl AppMachine for LedgerMachine {
@@ -59,6 +66,10 @@ impl AppMachine for LedgerMachine {
     fn check_sizes(command: &Self::Command) -> Result<(), Failure> {
         Ok(command.check_sizes()?)
     }
+
+    fn is_repeatable(command: &Self::Command) -> bool {
+        command.is_repeatable()
+    }
 }
 
 impl AppMachine for PacketsMachine {
@@ -68,6 +79,10 @@ impl AppMachine for PacketsMachine {
 
     fn check_sizes(command: &Self::Command) -> Result<(), Failure> {
         Ok(command.check_sizes()?)
+    }
+
+    fn is_repeatable(command: &Self::Command) -> bool {
+        command.is_repeatable()
     }
 }
 
@@ -84,6 +99,11 @@ impl AppMachine for DirectoryMachine {
             }
             _ => Ok(()),
         }
+    }
+
+    /// A username keeps its first owner, and a key names the one that it replaces.
+    fn is_repeatable(_: &DirectoryCommand) -> bool {
+        true
     }
 }
 
@@ -166,7 +186,8 @@ impl<M: AppMachine> Shard<M> {
     }
 
     /// Proposes a command to the leader, and retries it until there is a reply, `timeout` has
-    /// passed, or the shard has been down for longer than an election takes.
+    /// passed, or the shard has been down for longer than an election takes. After an unknown
+    /// outcome, only a repeatable command is retried.
     ///
     /// A refusal by the state machine is part of the reply, not an error. An oversized command is
     /// refused with an error, and never reaches the log. Errors: `Unknown` if any attempt may have
@@ -203,11 +224,13 @@ impl<M: AppMachine> Shard<M> {
         timeout: Duration,
     ) -> Result<Applied<M::Reply>, Failure> {
         let deadline = Instant::now() + timeout;
+        let is_repeatable = M::is_repeatable(command);
         let mut may_have_happened = false;
 
         loop {
             let time_left = deadline.saturating_duration_since(Instant::now());
-            let attempt_timeout = time_left.min(ATTEMPT_TIMEOUT);
+            let attempt_timeout =
+                if is_repeatable { time_left.min(ATTEMPT_TIMEOUT) } else { time_left };
             let proposed =
                 self.raft.propose_with_urgency(urgency, RequestId::NONE, command, attempt_timeout);
             let failure = match proposed.await {
@@ -218,6 +241,9 @@ impl<M: AppMachine> Shard<M> {
                 Err(error) => Failure::from(error),
             };
             may_have_happened |= matches!(failure, Failure::Unknown(_));
+            if may_have_happened && !is_repeatable {
+                return Err(failure);
+            }
 
             let is_hopeless = self.raft.unavailable_for() >= SET_LEADER_TIMEOUT
                 || (self.raft.is_read_only() && !M::is_repair(command));

@@ -77,7 +77,11 @@ impl Endpoints {
     }
 
     /// As [`Self::call`]. Also returns whether the outcome of an earlier attempt is unknown.
-    pub(crate) async fn call_tracked<R, A, F>(
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::call`].
+    pub async fn call_tracked<R, A, F>(
         &self,
         timeout: Duration,
         attempt: A,

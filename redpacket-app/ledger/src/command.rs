@@ -86,6 +86,17 @@ impl Command {
         }
     }
 
+    /// Whether a late copy of the command leaves later changes alone. A batch is repeatable if all
+    /// its operations are.
+    #[must_use]
+    pub fn is_repeatable(&self) -> bool {
+        match self {
+            Self::Single(operation) => operation.is_repeatable(),
+            Self::Batch(items) => items.iter().all(|item| item.operation.is_repeatable()),
+            Self::Tick(_) | Self::Published(_) | Self::ExpireOrders(_) | Self::Repair(_) => true,
+        }
+    }
+
     /// Appends the keys of the rows that the command reads.
     pub(crate) fn keys(&self, keys: &mut Vec<Key>) {
         if self.check_sizes().is_err() {

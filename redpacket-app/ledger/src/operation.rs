@@ -143,6 +143,25 @@ impl Operation {
         }
     }
 
+    /// Whether a late copy of the operation leaves the later changes of an account alone. At worst
+    /// it then counts a password attempt again, or resets that count.
+    pub(crate) const fn is_repeatable(&self) -> bool {
+        match self {
+            Self::RestrictAccount(_) | Self::SetMerchant(_) | Self::CloseAccount(_) => false,
+            Self::SetSpendingLimit(limit) => limit.is_initial,
+            Self::OpenAccount(_)
+            | Self::SettleOrCancel(_)
+            | Self::AddPendingCredit(_)
+            | Self::RemovePendingCredit(_)
+            | Self::PlaceOrder(_)
+            | Self::CloseOrder(_)
+            | Self::SetPasswordHash(_)
+            | Self::CheckPassword(_)
+            | Self::ClearPasswordChecks(_) => true,
+            _ => self.idempotency_key().is_some(),
+        }
+    }
+
     /// Whether a temporary refusal, such as insufficient funds, is stored so that every repeat is
     /// refused too. The client may have paid by other means after the refusal, so a delayed repeat
     /// that succeeds would pay twice.

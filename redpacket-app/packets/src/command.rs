@@ -1,13 +1,13 @@
 //! Commands, their replies, and the rows that each command may read.
 //!
-//! Every command can be repeated: a duplicate changes nothing and gets the first reply. There are
-//! five exceptions:
+//! A duplicate of a command changes nothing and gets the first reply. There are six exceptions:
 //!
 //! - The reply of a `Tick` lists only the packets that this command closed.
 //! - Each `MarkQueued` postpones the next retry of its credit.
 //! - A `PutLogin` is refused once the login has been replaced again.
 //! - A command for a packet is refused once the packet has been dropped.
 //! - Each `RemoveFromChat` and `ReplaceInvitation` replaces the invitation.
+//! - A late change of a chat can undo a newer one; see [`Command::is_repeatable`].
 
 use redpacket_types::{AccountId, ChatId, Fen, OrderId, PacketId, UserId};
 use tercet_machine::{Key, Tagged, TimestampMs};
@@ -254,6 +254,30 @@ tercet_machine::tagged_enum!(Command::MarkRefunded { packet });
 impl Tagged for Command {}
 
 impl Command {
+    /// Whether a late copy of the command leaves later changes alone. A late `LeaveChat`, for
+    /// example, would remove a member who has joined again.
+    #[must_use]
+    pub const fn is_repeatable(&self) -> bool {
+        match self {
+            Self::CreateChat { .. }
+            | Self::JoinChat { .. }
+            | Self::LeaveChat { .. }
+            | Self::RemoveFromChat { .. }
+            | Self::ReplaceInvitation { .. } => false,
+            Self::RegisterUser { .. }
+            | Self::CreatePacket { .. }
+            | Self::OpenPacket(_)
+            | Self::MarkQueued { .. }
+            | Self::MarkCredited { .. }
+            | Self::MarkRefunded { .. }
+            | Self::DropPackets { .. }
+            | Self::Tick { .. }
+            | Self::RefundOrphanedPayment(_)
+            | Self::PutLogin { .. }
+            | Self::VoidPacket { .. } => true,
+        }
+    }
+
     /// Adds the keys of all rows that the command may read.
     pub(crate) fn keys(&self, keys: &mut Vec<Key>) {
         if self.check_sizes().is_err() {

@@ -16,7 +16,7 @@ use crate::failure::{self, Failure, after_commit, unexpected};
 use crate::keys::HmacKey;
 use crate::limits::{CHAT_NOTICE_TIMEOUT, COMMAND_TIMEOUT};
 use crate::packet::RedPacket;
-use crate::sets::{PacketShard, SetCall, SetShards};
+use crate::sets::{PacketShard, Repetition, SetCall, SetShards};
 
 const CHAT_UNKNOWN: failure::Refusal = failure::Refusal::Packets(Refusal::ChatUnknown);
 
@@ -95,6 +95,13 @@ impl SetCall for UseChat {
     type Reply = ChatView;
     const UNKNOWN_SET: failure::Refusal = CHAT_UNKNOWN;
 
+    fn repetition(&self) -> Repetition {
+        match self.action {
+            ChatAction::Read { .. } => Repetition::Safe,
+            _ => Repetition::Unsafe,
+        }
+    }
+
     async fn run(self, red_packet: &RedPacket) -> Result<ChatView, Failure> {
         let Self { chat, user, action } = self;
         let chats = &red_packet.chats;
@@ -145,6 +152,10 @@ impl SetCall for LeaveChat {
     type Service = RedPacket;
     type Reply = ();
     const UNKNOWN_SET: failure::Refusal = CHAT_UNKNOWN;
+
+    fn repetition(&self) -> Repetition {
+        Repetition::Unsafe
+    }
 
     async fn run(self, red_packet: &RedPacket) -> Result<(), Failure> {
         let Self { chat, user } = self;

@@ -171,8 +171,9 @@ impl SetCall for Open {
     }
 }
 
-/// Waits for a packet that is paid, but not created yet. A refusal is final, so only a packet that
-/// the local rows lack after this call is unknown. Errors: `NotApplied`.
+/// Waits for a packet that is paid, but not created yet. If nobody has paid for it, this only
+/// catches up. Afterwards the caller may refuse a packet that the local rows lack. Errors:
+/// `NotApplied`.
 pub(super) async fn wait_for_creation(shards: &SetShards, packet: PacketId) -> Result<(), Failure> {
     let SetShards { ledger, packets, .. } = shards;
 

@@ -16,6 +16,8 @@ mod final_state;
 mod halts;
 mod history;
 mod invariants;
+#[cfg(feature = "slow")]
+mod late_copies;
 mod ledger_workload;
 mod notices;
 mod packet_workload;
