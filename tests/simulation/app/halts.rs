@@ -66,17 +66,11 @@ fn a_node_whose_ledger_has_panicked_hands_over_the_packet_shard() {
 /// No node is a better leader then, and each change would interrupt the chats and the opens.
 #[test]
 fn the_packet_shard_keeps_its_leader_while_all_ledgers_are_halted() {
-    let packet_shard = SetId(0).packet_shard().0;
-    let halt_all = async move |cluster: &Cluster| {
+    let halt_all = async |cluster: &Cluster| {
         PANICKING_NODES.set(&[1, 2, 3]);
         sleep(Duration::from_secs(5)).await;
 
-        let before = cluster.status().await.leader(packet_shard).map(|(_, shard)| shard.term);
-        sleep(Duration::from_secs(10)).await;
-        let after = cluster.status().await.leader(packet_shard).map(|(_, shard)| shard.term);
-        if before.is_none() || before != after {
-            cluster.world.report(format!("the term has changed from {before:?} to {after:?}"));
-        }
+        check_packet_shard_keeps_leader(cluster, Duration::from_secs(10)).await;
 
         PANICKING_NODES.set(&[]);
         cluster.nodes().iter().for_each(|node| node.stop(Stop::Kill));
@@ -91,7 +85,6 @@ fn the_packet_shard_keeps_its_leader_while_all_ledgers_are_halted() {
 #[test]
 fn a_drained_node_leads_only_the_shard_that_has_halted_on_all_others() {
     let ledger_shard = SetId(0).ledger_shard().0;
-    let packet_shard = SetId(0).packet_shard().0;
     let halt_others = async move |cluster: &Cluster| {
         cluster.call(3, &DrainRequest { drained: true }).await.expect("a drain");
         sleep(Duration::from_secs(2)).await;
@@ -105,12 +98,7 @@ fn a_drained_node_leads_only_the_shard_that_has_halted_on_all_others() {
             cluster.world.report("the only working ledger does not lead".to_owned());
         }
 
-        let before = cluster.status().await.leader(packet_shard).map(|(_, shard)| shard.term);
-        sleep(Duration::from_secs(3)).await;
-        let after = cluster.status().await.leader(packet_shard).map(|(_, shard)| shard.term);
-        if before.is_none() || before != after {
-            cluster.world.report(format!("the term has changed from {before:?} to {after:?}"));
-        }
+        check_packet_shard_keeps_leader(cluster, Duration::from_secs(3)).await;
 
         PANICKING_NODES.set(&[]);
         cluster.call(3, &DrainRequest { drained: false }).await.expect("the end of the drain");
@@ -119,6 +107,18 @@ fn a_drained_node_leads_only_the_shard_that_has_halted_on_all_others() {
     };
 
     run_with_one_set(halt_others);
+}
+
+/// Reports a violation unless the packet shard has a leader, and keeps it for `duration`.
+async fn check_packet_shard_keeps_leader(cluster: &Cluster, duration: Duration) {
+    let packet_shard = SetId(0).packet_shard().0;
+
+    let before = cluster.status().await.leader(packet_shard).map(|(_, shard)| shard.term);
+    sleep(duration).await;
+    let after = cluster.status().await.leader(packet_shard).map(|(_, shard)| shard.term);
+    if before.is_none() || before != after {
+        cluster.world.report(format!("the term has changed from {before:?} to {after:?}"));
+    }
 }
 
 fn run_with_one_set(nemesis: impl AsyncFnOnce(&Cluster) + Send + 'static) {
