@@ -170,8 +170,9 @@ impl<M: Machine> RpcHandler<M> {
         Some(codec::Frame::of(&entry).join())
     }
 
-    /// A node that is drained or has stepped down refuses a transfer to itself. It must still
-    /// accept the announcement of a transfer to another node.
+    /// A node that has stepped down refuses a transfer to itself, unless it is drained and the
+    /// leader is unfit to lead too. It must still accept the announcement of a transfer to another
+    /// node.
     async fn accepts_transfer(&self, transfer: &TransferLeaderRequest<Config>) -> bool {
         let leadership = &self.shard.0.leadership;
         if *transfer.to_node_id() != self.shard.0.node || leadership.may_lead() {
