@@ -72,10 +72,11 @@ fn valid_messages() -> Vec<Bytes> {
         requests.iter().map(|request| request.encode(ShardId(1))).collect();
     let hello = Hello {
         is_damaged: false,
+        is_drained: false,
         zone: "a".to_owned(),
         is_initialized: true,
         is_voter: true,
-        declines_leadership: false,
+        is_unfit_to_lead: false,
         acknowledged: Some(7),
         max_feature_level: FeatureLevel::LATEST,
         applied: 7,

@@ -73,13 +73,9 @@ impl Host {
                     continue;
                 }
 
-                let shards = self.voting_shards(&app, set);
-                // A damaged replica is no reason to decline: the other one may be the last intact
-                // copy.
+                let shards = self.voting_shards(&app, set).filter(|shards| !shards.is_damaged());
                 self.decline_leadership(set, shards.is_none());
-                if let Some(shards) = shards
-                    && !shards.is_damaged()
-                {
+                if let Some(shards) = shards {
                     served.insert(set);
                     let restoration = self.restoration.clone();
                     tasks.push(serve(&app, shards, encode, restoration, stop.clone()));
@@ -120,8 +116,9 @@ impl Host {
         })
     }
 
-    /// Sets whether this node's replicas decline to lead. A node with only one shard of a set
-    /// declines, so that it is not handed a leadership that it would transfer back at once.
+    /// Sets whether this node's replicas decline to lead. A node that does not serve a set
+    /// declines, so that it is not handed a leadership that it would transfer back at once. A
+    /// halted leader still turns to it if it has the last intact copy.
     fn decline_leadership(&self, set: SetId, declines: bool) {
         if let Some(ledger) = self.ledgers.borrow().get(&set.ledger_shard()) {
             ledger.decline_leadership(declines);
@@ -151,7 +148,14 @@ impl Host {
 
 fn spawn_leader_transfer(replica: &Arc<RaftNode>, shard: ShardId) {
     let replica = Arc::clone(replica);
-    tercet_runtime::spawn(async move { replica.transfer_leader(shard, None).await });
+    tercet_runtime::spawn(async move {
+        if replica.transfer_leader(shard, None).await.is_ok() {
+            tracing::warn!(
+                shard = shard.0,
+                "a shard of the set is halted, damaged or missing here: transferring the leadership"
+            );
+        }
+    });
 }
 
 /// This node's replica of a shard, if the node votes in it.
@@ -215,45 +219,18 @@ async fn hand_over_while_halted(node: &Arc<RaftNode>, shards: &SetShards) -> Inf
     let packets = &shards.packets.raft;
 
     loop {
-        sleep(HALT_CHECK_INTERVAL).await;
+        ledger.decline_leadership(packets.is_halted());
+        packets.decline_leadership(ledger.is_halted());
 
+        // A transfer fails while no other node can serve the set, and is then tried again.
         match (ledger.is_halted(), packets.is_halted()) {
-            (true, false) => hand_over_to_leader_of(node, ledger, packets).await,
-            (false, true) => hand_over_to_leader_of(node, packets, ledger).await,
+            (true, false) if packets.is_leader() => spawn_leader_transfer(node, packets.id()),
+            (false, true) if ledger.is_leader() => spawn_leader_transfer(node, ledger.id()),
             _ => {}
         }
-    }
-}
 
-/// If this node leads `working`, transfers that to the leader of `halted`. A halted leader steps
-/// down for any replica that can do better, so no node is fitter than that one.
-async fn hand_over_to_leader_of(
-    node: &Arc<RaftNode>,
-    halted: &RaftGroup<impl Machine>,
-    working: &RaftGroup<impl Machine>,
-) {
-    let Some(successor) = halted.status().leader else { return };
-    if successor == node.node() || !working.is_leader() {
-        return;
+        sleep(HALT_CHECK_INTERVAL).await;
     }
-
-    // A transfer that the successor refuses would stop the shard until an election.
-    if !working.accepts_leadership(successor).await {
-        return;
-    }
-
-    let node = Arc::clone(node);
-    let shard = working.id();
-    tercet_runtime::spawn(async move {
-        // This fails while the successor cannot take over, and is then tried again.
-        if node.transfer_leader(shard, Some(successor)).await.is_ok() {
-            tracing::warn!(
-                shard = shard.0,
-                successor,
-                "the other shard of the set has halted here: transferring the leadership"
-            );
-        }
-    });
 }
 
 /// Logs each worker of a set that panics. The node keeps serving, because the same data would

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use redpacket_ledger::LedgerMachine;
-use redpacket_packets::SetId;
+use redpacket_packets::{SetId, UserId};
 use tercet_machine::intercept;
 use tercet_proto::admin::v1::DrainRequest;
 use tokio::time::sleep;
 
+use super::packet_workload::{phone_client, register};
 use super::plan::Plan;
 use super::run::run_plan;
 use crate::harness::cluster::Cluster;
@@ -80,25 +81,29 @@ fn the_packet_shard_keeps_its_leader_while_all_ledgers_are_halted() {
     run_with_one_set(halt_all);
 }
 
-/// As in an upgrade: only the drained node can apply the ledger's entries. It would refuse the
-/// packet shard, and each such transfer would stop that shard until an election.
+/// As in an upgrade: only the drained node can apply the ledger's entries.
 #[test]
-fn a_drained_node_leads_only_the_shard_that_has_halted_on_all_others() {
-    let ledger_shard = SetId(0).ledger_shard().0;
+fn a_drained_node_serves_a_set_whose_ledger_has_halted_on_all_others() {
     let halt_others = async move |cluster: &Cluster| {
         cluster.call(3, &DrainRequest { drained: true }).await.expect("a drain");
         sleep(Duration::from_secs(2)).await;
 
         PANICKING_NODES.set(&[1, 2]);
-        let leads_ledger = async || {
-            let (leader, _) = cluster.status().await.leader(ledger_shard)?;
-            (leader == 3).then_some(())
+        let leads_both_shards = async || {
+            let status = cluster.status().await;
+            let (ledger_leader, _) = status.leader(SetId(0).ledger_shard().0)?;
+            let (packet_leader, _) = status.leader(SetId(0).packet_shard().0)?;
+            (ledger_leader == 3 && packet_leader == 3).then_some(())
         };
-        if cluster.world.wait_for(leads_ledger).await.is_none() {
-            cluster.world.report("the only working ledger does not lead".to_owned());
+        if cluster.world.wait_for(leads_both_shards).await.is_none() {
+            cluster.world.report("the only working node does not lead the set".to_owned());
         }
 
         check_packet_shard_keeps_leader(cluster, Duration::from_secs(3)).await;
+        // This opens a wallet in the ledger, and a login in the packet shard.
+        if let Err(error) = register(&phone_client([3]), UserId(0x77_0000)).await {
+            cluster.world.report(format!("the only working node does not serve: {error}"));
+        }
 
         PANICKING_NODES.set(&[]);
         cluster.call(3, &DrainRequest { drained: false }).await.expect("the end of the drain");

@@ -143,9 +143,9 @@ pub(crate) struct Hello {
     /// The sender of the request is a voter.
     #[bilrost(2)]
     pub is_voter: bool,
-    /// The responding node should lead only if no other can, for example because it is drained.
+    /// The responding node could not serve as a leader, for example because it has halted.
     #[bilrost(3)]
-    pub declines_leadership: bool,
+    pub is_unfit_to_lead: bool,
     /// The highest index that the sender of the request has acknowledged. Only a leader sets it.
     #[bilrost(4)]
     pub acknowledged: Option<u64>,
@@ -164,6 +164,16 @@ pub(crate) struct Hello {
     /// The responding node's rows wait for a copy from another one.
     #[bilrost(9)]
     pub is_damaged: bool,
+    /// An operator wants the responding node to lead only if no other can.
+    #[bilrost(10)]
+    pub is_drained: bool,
+}
+
+impl Hello {
+    /// Whether nothing speaks against the responding node as a leader.
+    pub(crate) const fn is_willing_to_lead(&self) -> bool {
+        !self.is_unfit_to_lead && !self.is_drained
+    }
 }
 
 impl Tagged for Hello {
@@ -805,9 +815,10 @@ mod tests {
         };
         let hello = Hello {
             is_damaged: false,
+            is_drained: false,
             is_initialized: true,
             is_voter: false,
-            declines_leadership: false,
+            is_unfit_to_lead: false,
             acknowledged: None,
             max_feature_level: FeatureLevel(2),
             applied: 9,

@@ -105,18 +105,18 @@ async fn transfer_halted_leadership<M: Machine>(shard: &RaftGroup<M>, halted: &H
     let candidates =
         hello_members(shard).await.into_iter().filter_map(|(node, hello)| Some((hello?, node)));
     let candidates = candidates.filter(|(hello, node)| {
-        // A damaged member that also declines would be no better than this one. One with only
+        // A damaged member that is also unfit would be no better than this one. One with only
         // latent damage can still lead.
-        let has_same_fault = is_damaged && hello.is_damaged && hello.declines_leadership;
+        let has_same_fault = is_damaged && hello.is_damaged && hello.is_unfit_to_lead;
         let can_apply = hello.applied >= index.0 || hello.max_feature_level > max_feature_level;
         // A transfer to a member with a worse disk is refused, and would be tried for ever.
         let has_worse_disk = shard.0.health.of_peer(*node) > shard.0.health.own();
         can_apply && !has_same_fault && !has_worse_disk && check_caught_up(shard, *node).is_ok()
     });
 
-    // A member that declines comes last. It may have the only intact copy.
+    // A member that is unfit or drained comes last. It may have the only intact copy.
     let best = candidates.max_by_key(|(hello, node)| {
-        (!hello.declines_leadership, hello.applied, hello.max_feature_level, *node)
+        (hello.is_willing_to_lead(), hello.applied, hello.max_feature_level, *node)
     });
 
     if let Some((_, node)) = best {

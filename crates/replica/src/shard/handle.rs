@@ -567,8 +567,9 @@ impl<M: Machine> RaftGroup<M> {
         self.0.state.recovery().is_restored
     }
 
-    /// While `declines`, no leader chooses this replica as its successor. The replica still
-    /// campaigns, because it may be the only one that can win.
+    /// While `declines`, no leader chooses this replica as its successor. If it leads, it
+    /// accepts even a drained node as its own successor. It still campaigns, because it may be the
+    /// only one that can win.
     pub fn decline_leadership(&self, declines: bool) {
         self.0.leadership.set_unusable(declines);
     }

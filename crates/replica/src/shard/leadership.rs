@@ -176,9 +176,14 @@ impl Leadership {
         self.is_unusable.store(is_unusable, Ordering::Relaxed);
     }
 
-    /// Whether a leader that looks for a successor should skip this replica.
+    /// Whether the server cannot use this replica as a leader.
+    pub(super) fn is_unusable(&self) -> bool {
+        self.is_unusable.load(Ordering::Relaxed)
+    }
+
+    /// Whether a leader with a sick disk should not step down for this replica.
     pub(super) fn declines_leadership(&self) -> bool {
-        self.is_drained() || self.is_unusable.load(Ordering::Relaxed)
+        self.is_drained() || self.is_unusable()
     }
 
     /// Returns whether the value has changed.

@@ -468,14 +468,13 @@ impl<M: Machine> RaftGroup<M> {
     pub fn alive_members(&self) -> BTreeSet<u64> {
         member_progress(self).map(|members| members.alive).unwrap_or_default()
     }
+}
 
-    /// Asks the member `node` whether it would take over the leadership. A drained or halted one
-    /// would not. Returns `false` if it does not answer.
-    pub async fn accepts_leadership(&self, node: u64) -> bool {
-        let member = self.members().into_iter().find(|(member, _)| *member == node);
-        let Some((_, address)) = member else { return false };
-        hello_at(self, &address).await.is_some_and(|hello| !hello.declines_leadership)
-    }
+/// Asks the member `node` whether it is willing to lead. Returns `false` if it does not answer.
+pub(super) async fn is_willing_to_lead<M: Machine>(shard: &RaftGroup<M>, node: u64) -> bool {
+    let member = shard.members().into_iter().find(|(member, _)| *member == node);
+    let Some((_, address)) = member else { return false };
+    hello_at(shard, &address).await.is_some_and(|hello| hello.is_willing_to_lead())
 }
 
 /// Whether this node leads, and a live member needs a snapshot because it lacks purged entries.
@@ -483,23 +482,39 @@ pub(super) fn is_sending_snapshot<M: Machine>(shard: &RaftGroup<M>, purged: u64)
     member_progress(shard).is_ok_and(|progress| progress.has_member_behind(purged))
 }
 
-/// The default target of a leader transfer: the first successor that answers and does not decline.
-/// Sick ones come last. Returns `None` if there is none, or if this node does not lead.
+/// The default target of a leader transfer: the first successor that answers and is willing to
+/// lead. Sick ones come last. Returns `None` if there is none, or if this node does not lead.
 pub(super) async fn best_successor<M: Machine>(shard: &RaftGroup<M>) -> Option<u64> {
     let progress = member_progress(shard).ok()?;
     let mut successors = progress.successors();
     successors.sort_by_cached_key(|node| shard.0.health.of_peer(*node));
 
+    // A drained node is a better leader than one that the server cannot use. So such a leader does
+    // not wait for a willing member that cannot take over yet.
+    let is_unusable = shard.0.leadership.is_unusable();
+    if is_unusable {
+        successors.retain(|node| {
+            shard.0.health.of_peer(*node) <= shard.0.health.own()
+                && check_caught_up(shard, *node).is_ok()
+        });
+    }
+
+    let mut drained = None;
     for node in successors {
         let address = progress.addresses.get(&node)?;
         if shard.0.transport.is_link_broken(address) {
             continue;
         }
-        if shard.accepts_leadership(node).await {
+
+        let Some(hello) = hello_at(shard, address).await else { continue };
+        if hello.is_willing_to_lead() {
             return Some(node);
         }
+        if is_unusable && !hello.is_unfit_to_lead {
+            drained.get_or_insert(node);
+        }
     }
-    None
+    drained
 }
 
 /// Fails unless this node leads, and `node` is a live voter that has caught up and has a working

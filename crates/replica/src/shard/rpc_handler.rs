@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep};
 use super::errors::{ProposeError, ShardError};
 use super::handle::{RaftGroup, check_decodes};
 use super::leadership::Leadership;
+use super::membership::is_willing_to_lead;
 use super::{discard, leader_balance};
 use crate::codec;
 use crate::net::{
@@ -179,9 +180,9 @@ impl<M: Machine> RpcHandler<M> {
             return true;
         }
 
-        // A halted leader turns to a drained node only if no other can apply its entries.
+        // An unfit leader turns to a drained node only if no other can take over.
         let leader = transfer.from_leader().leader_id.node_id;
-        leadership.is_drained() && !self.shard.accepts_leadership(leader).await
+        leadership.is_drained() && !is_willing_to_lead(&self.shard, leader).await
     }
 
     /// Starts or resumes a snapshot transfer, and returns how many bytes of each file have arrived.
@@ -386,7 +387,7 @@ impl<M: Machine> RpcHandler<M> {
                 || self.shard.is_non_member()
                 || self.shard.0.log.state().cleared.is_some(),
             is_voter: membership.voter_ids().any(|voter| voter == node),
-            declines_leadership: self.shard.0.leadership.declines_leadership()
+            is_unfit_to_lead: self.shard.0.leadership.is_unusable()
                 || self.shard.is_halted()
                 || self.shard.is_damaged(),
             acknowledged: matched.and_then(|id| id.as_ref().map(|id| id.index)),
@@ -396,6 +397,7 @@ impl<M: Machine> RpcHandler<M> {
             zone: self.shard.0.state.metadata.zone.to_string(),
             is_damaged: self.shard.is_damaged()
                 || self.shard.0.state.rows.latent_damage().is_some(),
+            is_drained: self.shard.0.leadership.is_drained(),
         }
     }
 }

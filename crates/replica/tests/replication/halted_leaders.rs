@@ -36,6 +36,28 @@ async fn halted_leader_prefers_a_member_that_does_not_decline() {
     assert_eq!(propose(&cluster, &write(1, 1)).await, Some(2));
 }
 
+/// As in an upgrade that fixes a panic: another shard has halted on all nodes but the drained one,
+/// and the server needs that shard to serve this one.
+#[tokio::test(start_paused = true)]
+async fn drained_member_succeeds_only_a_leader_that_the_server_cannot_use() {
+    let (cluster, leader) = start().await;
+    let [drained, declining] = followers(leader);
+    cluster.drain(drained);
+    cluster.shard(declining).expect("the node runs").decline_leadership(true);
+
+    let transferred = cluster.transfer_leader(leader).await;
+    assert!(matches!(transferred, Err(ShardError::NoSuccessor)), "{transferred:?}");
+
+    let old_leader = cluster.shard(leader).expect("the node runs");
+    old_leader.decline_leadership(true);
+    cluster.transfer_leader(leader).await.expect("there is a successor");
+    assert_eq!(settle(&cluster).await, drained);
+    assert_eq!(propose(&cluster, &write(1, 1)).await, Some(1));
+
+    old_leader.decline_leadership(false);
+    assert_eq!(settle(&cluster).await, leader);
+}
+
 #[tokio::test(start_paused = true)]
 async fn halted_member_is_no_default_successor() {
     let (cluster, leader) = start_halted().await;
