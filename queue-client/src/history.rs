@@ -125,9 +125,10 @@ impl Client {
     /// in order.
     ///
     /// Errors: `Refused`, if the queue or the target of a move does not exist, or if the request is
-    /// invalid. Without `allow_all_refused`, also if no message was changed. `Unknown`, if a reply
-    /// was lost and the retry was refused for any message, because the first attempt may have
-    /// changed it.
+    /// invalid. Without `allow_all_refused`, also if no message was changed. `Unknown`, if the
+    /// reply to a `Retry` or a `Move` was lost, because the client does not repeat those. Also if
+    /// the repeat of another change was refused for any message, which the first attempt may have
+    /// changed.
     pub async fn change_messages(
         &self,
         request: ChangeMessagesRequest,

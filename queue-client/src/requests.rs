@@ -28,13 +28,18 @@ use crate::session::SessionKind;
 use crate::state::ClientState;
 use crate::timeouts::Deadlines;
 
-/// A request that can be sent to any node, any number of times.
+/// A request that can be sent to any node, and again after a failure.
 pub(crate) trait RetryableRequest: Rpc {
     /// See [`RetryableCall::session`].
     const SESSION: Option<SessionKind> =
         if Self::HAS_REQUEST_ID { Some(SessionKind::Shared) } else { None };
     /// See [`RetryableCall::is_write`].
     const IS_WRITE: bool = Self::SESSION.is_some();
+
+    /// See [`RetryableCall::is_repeatable`]. Only a write without a request id needs it.
+    fn is_repeatable(&self) -> bool {
+        true
+    }
 
     /// See [`RetryableCall::is_partly_refused`]. Only a write without a request id needs it.
     fn is_partly_refused(_reply: &Self::Reply) -> bool {
@@ -70,6 +75,10 @@ impl<R: RetryableRequest> RetryableCall for PendingRequest<R> {
 
     fn is_write(&self) -> bool {
         R::IS_WRITE
+    }
+
+    fn is_repeatable(&self) -> bool {
+        self.request.is_repeatable()
     }
 
     fn is_partly_refused(&self) -> bool {
@@ -155,6 +164,12 @@ impl RetryableRequest for PublishRequest {}
 
 impl RetryableRequest for ChangeMessagesRequest {
     const IS_WRITE: bool = true;
+
+    /// After these changes a message lives on. A second copy of the call could end its next lease,
+    /// or move it again.
+    fn is_repeatable(&self) -> bool {
+        !matches!(self.change(), MessageChange::Retry | MessageChange::Move)
+    }
 
     fn is_partly_refused(reply: &ChangeMessagesReply) -> bool {
         reply.results.iter().any(|result| result.refusal != 0)

@@ -54,6 +54,11 @@ pub(crate) trait RetryableCall: Send + Sync {
         false
     }
 
+    /// Whether the call may be sent again although it may have been applied.
+    fn is_repeatable(&self) -> bool {
+        true
+    }
+
     /// Whether the reply of the successful attempt refuses a part of the call.
     fn is_partly_refused(&self) -> bool {
         false
@@ -214,6 +219,9 @@ impl<'a> RetryLoop<'a> {
             drop(timeouts);
 
             let hint = self.handle_failure(shard, &node, &status)?;
+            if self.in_doubt && !self.call.is_repeatable() {
+                break;
+            }
             if hint == Hint::default()
                 && began.elapsed() >= self.timeout_level.shortest_timeout(&self.state.config)
             {

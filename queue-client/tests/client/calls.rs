@@ -7,7 +7,7 @@ use std::time::Duration;
 use tercet_client::limits::{LEADER_SEARCH_INTERVAL, MAX_CALL_BYTES, SESSION_WINDOW};
 use tercet_client::{Client, ClientConfig, Error, MessageState, QueueAttributes, Receive, Release};
 use tercet_proto::outcome::{self, Hint, QUEUE_MIGRATED, REQUEST_TOO_OLD};
-use tercet_proto::queue::v1::{ChangeMessagesRequest, RequestId};
+use tercet_proto::queue::v1::{ChangeMessagesRequest, MessageChange, RequestId};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -782,6 +782,21 @@ async fn a_message_that_is_refused_after_a_lost_reply_makes_the_change_unknown()
     node.script("ChangeMessages", lost_reply());
     let retried = with_test_timeout(client.change_messages(request)).await;
     assert!(matches!(retried, Err(Error::Unknown { .. })), "{retried:?}");
+}
+
+#[tokio::test]
+async fn a_change_that_must_not_be_applied_twice_is_repeated_only_if_it_was_not_applied() {
+    for change in [MessageChange::Retry, MessageChange::Move] {
+        let node = Node::start();
+        let starting = outcome::not_applied("starting", Hint::default());
+        node.script("ChangeMessages", Scripted::Fail(starting));
+        node.script("ChangeMessages", lost_reply());
+
+        let request = ChangeMessagesRequest { change: change.into(), ..change_of(&["1"]) };
+        let changed = with_test_timeout(client(&[&node]).change_messages(request)).await;
+        assert!(matches!(changed, Err(Error::Unknown { .. })), "{changed:?}");
+        assert_eq!(node.calls("ChangeMessages").len(), 2);
+    }
 }
 
 #[tokio::test]
