@@ -81,8 +81,9 @@ impl AppMachine for PacketsMachine {
         Ok(command.check_sizes()?)
     }
 
-    fn is_repeatable(command: &Self::Command) -> bool {
-        command.is_repeatable()
+    /// This server gives each change of a chat an id.
+    fn is_repeatable(_: &Self::Command) -> bool {
+        true
     }
 }
 

@@ -236,3 +236,32 @@ export async function removeAndLeave({ ann, ben }) {
   await ann.isOn("Chats");
   await ann.page.getByText("Club").waitFor({ state: "detached" });
 }
+
+/** The first attempt to leave a chat is stuck in the network, until the user has joined again. */
+export async function lateAttemptToLeave({ ann, ben }) {
+  await ann.go("new-chat");
+  await ann.fill({ "Chat name": "Choir" });
+  await ann.press("Create");
+  const invitation = (await ann.page.locator("code").innerText()).split("#")[1];
+  const chat = invitation.split("/")[1];
+  async function join() {
+    await ben.go(invitation);
+    await ben.press("Join chat");
+    await ben.isOn("Choir (2)");
+  }
+  await join();
+
+  const stuck = ben.page.waitForRequest("**/api/leave");
+  await ben.page.route("**/api/leave", (route) => route.abort(), { times: 1 });
+  await ben.go(`leave/${chat}`);
+  await ben.press("Leave chat");
+  await ben.isOn("Chats");
+  await join();
+
+  assert.ok((await ben.page.request.fetch(await stuck)).ok());
+  // Only a member sees the details of a chat.
+  await ben.go(`chat-info/${chat}`);
+  await ben.follow("Leave chat");
+  await ben.press("Leave chat");
+  await ben.isOn("Chats");
+}

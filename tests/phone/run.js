@@ -51,6 +51,7 @@ const STORIES = {
   accounts: [
     startAsFamily("ann", "ben"),
     accounts.removeAndLeave,
+    accounts.lateAttemptToLeave,
     accounts.usePasskey,
     accounts.endSessions,
     accounts.recoverAccount,

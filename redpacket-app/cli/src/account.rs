@@ -9,7 +9,7 @@ use redpacket_proto::ledger::v1::{
 };
 use tercet_admin::hex::to_hex;
 use tercet_cli::error::Error;
-use tercet_cli::output::{Confirmation, Record, note};
+use tercet_cli::output::{Confirmation, Record};
 use tercet_cli::target::CommonOptions;
 use tercet_cli::units;
 
@@ -220,18 +220,14 @@ async fn restrict(
     ceiling_fen: Option<i64>,
 ) -> Result<u128, LedgerError> {
     let number = account.number(ledger).await?;
-    let request = RestrictAccountRequest { account: id_bytes(number), ceiling_fen, frozen };
-    let reply = ledger.call_tracked("account", &request, |mut client, request| async move {
+
+    // The id keeps a delayed attempt from undoing the operator's next change.
+    let id = id_bytes(rand::random());
+    let request = RestrictAccountRequest { account: id_bytes(number), ceiling_fen, frozen, id };
+    let reply = ledger.call("account", &request, |mut client, request| async move {
         client.restrict_account(request).await
     });
-
-    let (_, is_earlier_attempt_unknown) = reply.await?;
-    if is_earlier_attempt_unknown {
-        note(
-            "warning: an earlier attempt got no reply, and may still arrive. It would undo a \
-             change that you make in the next minute, so check the account again afterwards",
-        );
-    }
+    reply.await?;
     Ok(number)
 }
 

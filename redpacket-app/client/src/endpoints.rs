@@ -77,11 +77,7 @@ impl Endpoints {
     }
 
     /// As [`Self::call`]. Also returns whether the outcome of an earlier attempt is unknown.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::call`].
-    pub async fn call_tracked<R, A, F>(
+    pub(crate) async fn call_tracked<R, A, F>(
         &self,
         timeout: Duration,
         attempt: A,

@@ -326,7 +326,7 @@ impl Transaction<'_> {
 
     /// Applies [`RestrictAccount`], which lists the refusals.
     pub(crate) fn restrict_account(&mut self, restrict: &RestrictAccount) -> OperationResult {
-        let RestrictAccount { account, max_balance, is_frozen } = *restrict;
+        let RestrictAccount { account, max_balance, is_frozen, .. } = *restrict;
         check_limit(max_balance)?;
         self.unclosed_customer(account)?;
 

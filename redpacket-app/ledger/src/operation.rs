@@ -4,7 +4,7 @@
 //! that it reads are known without a lookup. A repeat never moves money twice: every operation that
 //! moves money has an idempotency key, and its repeat gets the stored result. An operation without
 //! a key is applied again. So each wrong `CheckPassword` counts as an attempt, and a late
-//! `RestrictAccount` overwrites a newer one. The "Refuses" lists name variants of
+//! `RestrictAccount` without an id overwrites a newer one. The "Refuses" lists name variants of
 //! [`crate::Refusal`].
 //!
 //! Invariant: tags and fields never change. A changed operation gets a new tag.
@@ -111,7 +111,7 @@ impl Tagged for Operation {}
 
 impl Operation {
     /// The key under which the operation is applied once. Returns `None` for operations that move
-    /// no money and need no key.
+    /// no money and have no id.
     #[must_use]
     pub const fn idempotency_key(&self) -> Option<IdempotencyKey> {
         match self {
@@ -127,6 +127,10 @@ impl Operation {
             Self::PayPacket(body) => Some(IdempotencyKey::Order(body.order)),
             Self::CreditShare(body) => Some(IdempotencyKey::Credit(body.share)),
             Self::RefundPacket(body) => Some(IdempotencyKey::Refund(body.packet)),
+            Self::RestrictAccount(RestrictAccount { id: Some(id), .. })
+            | Self::SetSpendingLimit(SetSpendingLimit { id: Some(id), .. }) => {
+                Some(IdempotencyKey::Client(*id))
+            }
             Self::OpenAccount(_)
             | Self::CloseAccount(_)
             | Self::SettleOrCancel(_)
@@ -147,9 +151,8 @@ impl Operation {
     /// it then counts a password attempt again, or resets that count.
     pub(crate) const fn is_repeatable(&self) -> bool {
         match self {
-            Self::RestrictAccount(_) | Self::SetMerchant(_) | Self::CloseAccount(_) => false,
-            Self::SetSpendingLimit(limit) => limit.is_initial,
-            Self::OpenAccount(_)
+            Self::SetSpendingLimit(SetSpendingLimit { is_initial: true, .. })
+            | Self::OpenAccount(_)
             | Self::SettleOrCancel(_)
             | Self::AddPendingCredit(_)
             | Self::RemovePendingCredit(_)
@@ -240,7 +243,7 @@ pub struct OpenAccount {
 /// Changes the limits of an account. A field that is `None` keeps its value, so
 /// concurrent changes of different fields do not overwrite each other.
 ///
-/// Refuses: `LimitInvalid`, `AccountUnknown`, `AccountClosed`.
+/// Refuses: `IdReused`, `LimitInvalid`, `AccountUnknown`, `AccountClosed`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct RestrictAccount {
     /// The account.
@@ -254,12 +257,15 @@ pub struct RestrictAccount {
     /// Whether the account can only be credited.
     #[bilrost(3)]
     pub is_frozen: Option<bool>,
+    /// With an id the change is applied once, so that a late copy cannot undo a newer change.
+    #[bilrost(4)]
+    pub id: Option<TransferId>,
 }
 
 /// Changes how much an account may pay for packets and orders. A limit that is `None` keeps its
 /// value.
 ///
-/// Refuses: `LimitInvalid`, `AccountUnknown`, `AccountClosed`.
+/// Refuses: `IdReused`, `LimitInvalid`, `AccountUnknown`, `AccountClosed`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct SetSpendingLimit {
     /// The account.
@@ -274,6 +280,9 @@ pub struct SetSpendingLimit {
     /// If true, existing limits are kept. Used to set the default limits of a new account.
     #[bilrost(4)]
     pub is_initial: bool,
+    /// As [`RestrictAccount::id`].
+    #[bilrost(5)]
+    pub id: Option<TransferId>,
 }
 
 /// Accepts or counts an attempt at a password.

@@ -69,7 +69,7 @@ impl SpendingLimit {
 impl Transaction<'_> {
     /// Applies [`SetSpendingLimit`], which lists the refusals.
     pub(crate) fn set_spending_limit(&mut self, set: &SetSpendingLimit) -> OperationResult {
-        let SetSpendingLimit { account, max_payment, max_day, is_initial } = *set;
+        let SetSpendingLimit { account, max_payment, max_day, is_initial, .. } = *set;
         check_limit(max_payment)?;
         check_limit(max_day)?;
         self.unclosed_customer(account)?;

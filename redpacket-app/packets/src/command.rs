@@ -1,17 +1,17 @@
 //! Commands, their replies, and the rows that each command may read.
 //!
-//! A duplicate of a command changes nothing and gets the first reply. There are six exceptions:
+//! A duplicate of a command changes nothing and gets the first reply. There are five exceptions:
 //!
 //! - The reply of a `Tick` lists only the packets that this command closed.
 //! - Each `MarkQueued` postpones the next retry of its credit.
 //! - A `PutLogin` is refused once the login has been replaced again.
 //! - A command for a packet is refused once the packet has been dropped.
-//! - Each `RemoveFromChat` and `ReplaceInvitation` replaces the invitation.
-//! - A late change of a chat can undo a newer one; see [`Command::is_repeatable`].
+//! - A change of a chat is applied again if its [`ChatChangeId`] is missing or forgotten.
 
 use redpacket_types::{AccountId, ChatId, Fen, OrderId, PacketId, UserId};
 use tercet_machine::{Key, Tagged, TimestampMs};
 
+use crate::chat_changes::ChatChangeId;
 use crate::claim::{Credit, Refund};
 use crate::login::Login;
 use crate::packet::{Audience, PacketPassphraseHash, PacketTerms, PacketType};
@@ -99,6 +99,9 @@ pub enum Command {
         /// The owner's displayed name.
         #[bilrost(4)]
         owner_name: String,
+        /// Identifies the repeats of this change.
+        #[bilrost(5)]
+        id: Option<ChatChangeId>,
     },
     /// Adds a user to a chat. Refuses: `UserUnknown`, `ChatUnknown`, `InvitationInvalid`,
     /// `ChatFull`.
@@ -116,6 +119,9 @@ pub enum Command {
         /// The user's displayed name.
         #[bilrost(4)]
         name: String,
+        /// Identifies the repeats of this change.
+        #[bilrost(5)]
+        id: Option<ChatChangeId>,
     },
     /// Creates a packet after it was paid for. Refuses: `AlreadyExists`, `CreationTooLate`; the
     /// refusals of [`crate::check_terms`]; `UserUnknown`.
@@ -212,6 +218,9 @@ pub enum Command {
         /// The member who becomes the owner, if the user is the owner.
         #[bilrost(3)]
         successor: Option<UserId>,
+        /// Identifies the repeats of this change.
+        #[bilrost(4)]
+        id: Option<ChatChangeId>,
     },
     /// Removes a member and replaces the invitation, which keeps its expiry. Refuses:
     /// `ChatUnknown`, `NotOwner`, `SuccessorNeeded`.
@@ -226,6 +235,9 @@ pub enum Command {
         /// The member.
         #[bilrost(3)]
         user: UserId,
+        /// Identifies the repeats of this change.
+        #[bilrost(4)]
+        id: Option<ChatChangeId>,
     },
     /// Replaces the invitation of a chat. Refuses: `ChatUnknown`, `NotOwner`.
     #[bilrost(tag(15), message)]
@@ -236,6 +248,9 @@ pub enum Command {
         /// The caller.
         #[bilrost(2)]
         owner: UserId,
+        /// Identifies the repeats of this change.
+        #[bilrost(3)]
+        id: Option<ChatChangeId>,
     },
     /// Ends and drops a packet about which the ledger disagrees after a recovery. Does not drop it
     /// if more shares were claimed in the meantime. A read-only shard accepts only this command.
@@ -254,27 +269,15 @@ tercet_machine::tagged_enum!(Command::MarkRefunded { packet });
 impl Tagged for Command {}
 
 impl Command {
-    /// Whether a late copy of the command leaves later changes alone. A late `LeaveChat`, for
-    /// example, would remove a member who has joined again.
-    #[must_use]
-    pub const fn is_repeatable(&self) -> bool {
-        match self {
-            Self::CreateChat { .. }
-            | Self::JoinChat { .. }
-            | Self::LeaveChat { .. }
-            | Self::RemoveFromChat { .. }
-            | Self::ReplaceInvitation { .. } => false,
-            Self::RegisterUser { .. }
-            | Self::CreatePacket { .. }
-            | Self::OpenPacket(_)
-            | Self::MarkQueued { .. }
-            | Self::MarkCredited { .. }
-            | Self::MarkRefunded { .. }
-            | Self::DropPackets { .. }
-            | Self::Tick { .. }
-            | Self::RefundOrphanedPayment(_)
-            | Self::PutLogin { .. }
-            | Self::VoidPacket { .. } => true,
+    /// The caller and the id, if the command changes a chat and has an id.
+    pub(crate) fn chat_change(&self) -> Option<(UserId, ChatChangeId)> {
+        match *self {
+            Self::CreateChat { owner: caller, id, .. }
+            | Self::JoinChat { user: caller, id, .. }
+            | Self::LeaveChat { user: caller, id, .. }
+            | Self::RemoveFromChat { owner: caller, id, .. }
+            | Self::ReplaceInvitation { owner: caller, id, .. } => Some((caller, id?)),
+            _ => None,
         }
     }
 
@@ -282,6 +285,10 @@ impl Command {
     pub(crate) fn keys(&self, keys: &mut Vec<Key>) {
         if self.check_sizes().is_err() {
             return;
+        }
+
+        if let Some((caller, _)) = self.chat_change() {
+            keys.push(rows::chat_changes(caller));
         }
 
         match self {
@@ -293,7 +300,7 @@ impl Command {
                 keys.extend([rows::chat(*chat), rows::user(*user), rows::member(*chat, *user)]);
                 keys.push(rows::chat_counter());
             }
-            Self::LeaveChat { chat, user, successor } => {
+            Self::LeaveChat { chat, user, successor, .. } => {
                 keys.extend([rows::chat(*chat), rows::member(*chat, *user)]);
                 keys.extend(successor.map(|successor| rows::member(*chat, successor)));
             }

@@ -30,6 +30,7 @@
 mod audit;
 mod change;
 mod chat;
+mod chat_changes;
 mod claim;
 mod command;
 mod counts;
@@ -58,6 +59,7 @@ mod user;
 pub use audit::{AuditReport, Invariant, InvariantViolation, LivePackets, audit, audit_since};
 pub use change::Change;
 pub use chat::{Chat, ChatMember};
+pub use chat_changes::ChatChangeId;
 pub use claim::{Claim, Credit, CreditState, Refund, Share};
 pub use command::{Command, OpenPacket, OrphanedPayment, Reply};
 pub use counts::{ForeignShares, PacketAmounts, PacketCounts};

@@ -19,6 +19,8 @@ pub const MAX_NAME_BYTES: usize = 64;
 pub const MAX_CHAT_MEMBERS: u32 = 500;
 /// Lifetime of an invitation to a chat: 7 days.
 pub const INVITATION_LIFETIME_MS: u64 = 7 * 24 * 3_600_000;
+/// Number of a user's latest changes of chats whose repeats a shard recognizes.
+pub const MAX_CHAT_CHANGE_IDS: usize = 32;
 /// Maximum number of passkeys of a user.
 pub const MAX_PASSKEYS: usize = 10;
 /// Maximum number of sessions of a user.

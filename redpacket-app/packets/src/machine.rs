@@ -12,7 +12,9 @@ use crate::command::{Command, Reply};
 use crate::counts::PacketCounts;
 use crate::notice::Notice;
 use crate::refusal::Refusal;
-use crate::{chat, claim, create, expiry, login, open, recovery, retention, rows, user};
+use crate::{
+    chat, chat_changes, claim, create, expiry, login, open, recovery, retention, rows, user,
+};
 
 /// One shard of red packets. Only the counts are in memory; packets, users and claims are rows.
 #[derive(Debug, PartialEq, Eq)]
@@ -105,17 +107,32 @@ impl Machine for PacketsMachine {
 fn apply(context: &mut CommandContext<'_>, command: Command) -> Result<Reply, Refusal> {
     command.check_sizes()?;
 
+    let Some((caller, id)) = command.chat_change() else { return execute(context, command) };
+    if chat_changes::is_applied(context, caller, id) {
+        return Ok(Reply::Done);
+    }
+
+    let reply = execute(context, command)?;
+    chat_changes::record(context, caller, id);
+    Ok(reply)
+}
+
+fn execute(context: &mut CommandContext<'_>, command: Command) -> Result<Reply, Refusal> {
     match command {
         Command::RegisterUser { user, name } => user::register(context, user, name),
-        Command::CreateChat { chat, owner, name, owner_name } => {
+        Command::CreateChat { chat, owner, name, owner_name, .. } => {
             chat::create(context, chat, name, owner, owner_name)
         }
-        Command::JoinChat { chat, user, invitation, name } => {
+        Command::JoinChat { chat, user, invitation, name, .. } => {
             chat::join(context, chat, user, name, invitation)
         }
-        Command::LeaveChat { chat, user, successor } => chat::leave(context, chat, user, successor),
-        Command::RemoveFromChat { chat, owner, user } => chat::remove(context, chat, owner, user),
-        Command::ReplaceInvitation { chat, owner } => {
+        Command::LeaveChat { chat, user, successor, .. } => {
+            chat::leave(context, chat, user, successor)
+        }
+        Command::RemoveFromChat { chat, owner, user, .. } => {
+            chat::remove(context, chat, owner, user)
+        }
+        Command::ReplaceInvitation { chat, owner, .. } => {
             chat::replace_invitation(context, chat, owner)
         }
         Command::CreatePacket { packet, terms, fence, audience } => {

@@ -12,13 +12,13 @@
 //!  14 order         OrderPacket      40 sender created packet     packets sent by a user
 //!  15 user          Login            41 user claimed packet       shares received by a user
 //!  16 chat          copy of a Chat   42 recipient created packet  direct packets for a user
-//!  20 packet        Packet           43 chat created packet       packets in a chat
-//!  21 packet        PacketProgress   44 user year packet          luckiest user of a packet
-//!  22 packet user   Claim            44 user year                 u64: packets without such a row
-//!  23 packet share  Share            50                           PacketCounts
-//!  24 packet        copy of a Packet 51                           DroppedPackets
-//!  25 packet user   Receipt          52                           u64: the counter of chats
-//!                                    53 set                       time of its newest dropped copy
+//!  17 user          ChatChanges      43 chat created packet       packets in a chat
+//!  20 packet        Packet           44 user year packet          luckiest user of a packet
+//!  21 packet        PacketProgress   44 user year                 u64: packets without such a row
+//!  22 packet user   Claim            50                           PacketCounts
+//!  23 packet share  Share            51                           DroppedPackets
+//!  24 packet        copy of a Packet 52                           u64: the counter of chats
+//!  25 packet user   Receipt          53 set                       time of its newest dropped copy
 //!                                    54                           notices may have been lost
 //! ```
 //!
@@ -40,6 +40,7 @@ pub(crate) const CHAT_OF: u8 = 0x13;
 pub(crate) const ORDER: u8 = 0x14;
 pub(crate) const LOGIN: u8 = 0x15;
 pub(crate) const CHAT_COPY: u8 = 0x16;
+const CHAT_CHANGES: u8 = 0x17;
 pub(crate) const PACKET: u8 = 0x20;
 pub(crate) const PROGRESS: u8 = 0x21;
 pub(crate) const CLAIM: u8 = 0x22;
@@ -97,6 +98,10 @@ pub(crate) fn login(user: UserId) -> Key {
 
 pub(crate) fn chat_copy(chat: ChatId) -> Key {
     key!(CHAT_COPY, chat)
+}
+
+pub(crate) fn chat_changes(user: UserId) -> Key {
+    key!(CHAT_CHANGES, user)
 }
 
 pub(crate) fn copy(packet: PacketId) -> Key {

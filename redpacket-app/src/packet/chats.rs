@@ -7,16 +7,20 @@
 
 use std::sync::Arc;
 
+use bilrost::Message as _;
 use futures::future::join_all;
 use redpacket_packets::limits::MAX_PAGE_ITEMS;
-use redpacket_packets::{Audience, Chat, ChatId, Command, Refusal, Reply, UserId, lists, read};
+use redpacket_packets::{
+    Audience, Chat, ChatChangeId, ChatId, Command, Refusal, Reply, UserId, lists, read,
+};
 use tercet_machine::{LoadError, RowSource, TimestampMs};
 
 use crate::failure::{self, Failure, after_commit, unexpected};
+use crate::ids::derive_id;
 use crate::keys::HmacKey;
 use crate::limits::{CHAT_NOTICE_TIMEOUT, COMMAND_TIMEOUT};
 use crate::packet::RedPacket;
-use crate::sets::{PacketShard, Repetition, SetCall, SetShards};
+use crate::sets::{PacketShard, SetCall, SetShards};
 
 const CHAT_UNKNOWN: failure::Refusal = failure::Refusal::Packets(Refusal::ChatUnknown);
 
@@ -88,6 +92,9 @@ pub(crate) struct UseChat {
     user: UserId,
     #[bilrost(3)]
     action: ChatAction,
+    /// The id of the request. A read does not use it.
+    #[bilrost(4)]
+    id: ChatChangeId,
 }
 
 impl SetCall for UseChat {
@@ -95,21 +102,15 @@ impl SetCall for UseChat {
     type Reply = ChatView;
     const UNKNOWN_SET: failure::Refusal = CHAT_UNKNOWN;
 
-    fn repetition(&self) -> Repetition {
-        match self.action {
-            ChatAction::Read { .. } => Repetition::Safe,
-            _ => Repetition::Unsafe,
-        }
-    }
-
     async fn run(self, red_packet: &RedPacket) -> Result<ChatView, Failure> {
-        let Self { chat, user, action } = self;
+        let id = Some(id_of_change(b"use", &self.encode_to_vec()));
+        let Self { chat, user, action, .. } = self;
         let chats = &red_packet.chats;
 
         let command = match action {
             ChatAction::Read { code } => return chats.read(chat, user, code).await,
             ChatAction::Create { name, owner_name } => {
-                Command::CreateChat { chat, owner: user, name, owner_name }
+                Command::CreateChat { chat, owner: user, name, owner_name, id }
             }
             ChatAction::Join { code, name } => {
                 // The time is not refreshed: the command checks the expiry.
@@ -123,12 +124,12 @@ impl SetCall for UseChat {
                     // A member who repeats the request gets the chat, even with an outdated code.
                     return chats.read(chat, user, Some(code)).await;
                 }
-                Command::JoinChat { chat, user, invitation, name }
+                Command::JoinChat { chat, user, invitation, name, id }
             }
             ChatAction::Remove { member } => {
-                Command::RemoveFromChat { chat, owner: user, user: member }
+                Command::RemoveFromChat { chat, owner: user, user: member, id }
             }
-            ChatAction::ReplaceInvitation => Command::ReplaceInvitation { chat, owner: user },
+            ChatAction::ReplaceInvitation => Command::ReplaceInvitation { chat, owner: user, id },
         };
 
         // A user who was removed meanwhile must not see the next invitation.
@@ -139,6 +140,12 @@ impl SetCall for UseChat {
     }
 }
 
+/// The id under which a call is applied once. It depends on the whole call. So if a caller uses one
+/// id for two different changes, the second is not mistaken for a repeat.
+fn id_of_change(kind: &[u8], encoded_call: &[u8]) -> ChatChangeId {
+    ChatChangeId(derive_id(&[kind, encoded_call]))
+}
+
 /// Ends a user's membership. The member who has been in the chat longest succeeds its owner.
 #[derive(bilrost::Message)]
 pub(crate) struct LeaveChat {
@@ -146,6 +153,9 @@ pub(crate) struct LeaveChat {
     chat: ChatId,
     #[bilrost(2)]
     user: UserId,
+    /// The id of the request.
+    #[bilrost(3)]
+    id: ChatChangeId,
 }
 
 impl SetCall for LeaveChat {
@@ -153,17 +163,15 @@ impl SetCall for LeaveChat {
     type Reply = ();
     const UNKNOWN_SET: failure::Refusal = CHAT_UNKNOWN;
 
-    fn repetition(&self) -> Repetition {
-        Repetition::Unsafe
-    }
-
     async fn run(self, red_packet: &RedPacket) -> Result<(), Failure> {
-        let Self { chat, user } = self;
+        let id = Some(id_of_change(b"leave", &self.encode_to_vec()));
+        let Self { chat, user, .. } = self;
+
         let successor = red_packet
             .shards
             .packets
             .read_linearizable(|state| read::successor(state.rows, chat, user));
-        let command = Command::LeaveChat { chat, user, successor: successor.await? };
+        let command = Command::LeaveChat { chat, user, successor: successor.await?, id };
 
         match red_packet.chats.change(chat, user, &command).await {
             Err(failure) if failure == Refusal::SuccessorNeeded.into() => {
@@ -261,24 +269,31 @@ pub(crate) struct Chats {
 }
 
 impl Chats {
-    /// Runs the action of a user of this set on a chat of any set. Refuses: as the action.
+    /// Runs the action of a user of this set on a chat of any set. A repeat with the same `id`
+    /// changes nothing. Refuses: as the action.
     pub(crate) async fn act(
         &self,
         chat: ChatId,
         user: UserId,
         action: ChatAction,
+        id: ChatChangeId,
     ) -> Result<ChatView, Failure> {
         let is_change = !matches!(action, ChatAction::Read { .. });
-        let view = self.shards.sets.call(chat.set(), UseChat { chat, user, action }).await?;
+        let view = self.shards.sets.call(chat.set(), UseChat { chat, user, action, id }).await?;
         if is_change {
             self.show_change(chat).await?;
         }
         Ok(view)
     }
 
-    /// Takes a user of this set out of a chat of any set.
-    pub(crate) async fn leave(&self, chat: ChatId, user: UserId) -> Result<(), Failure> {
-        self.shards.sets.call(chat.set(), LeaveChat { chat, user }).await?;
+    /// Takes a user of this set out of a chat of any set. `id` is as for [`Self::act`].
+    pub(crate) async fn leave(
+        &self,
+        chat: ChatId,
+        user: UserId,
+        id: ChatChangeId,
+    ) -> Result<(), Failure> {
+        self.shards.sets.call(chat.set(), LeaveChat { chat, user, id }).await?;
         self.show_change(chat).await
     }
 

@@ -1,5 +1,5 @@
 //! Calls from one set to another. A call runs on this node if it serves the set, and is otherwise
-//! encoded and sent to one that does.
+//! encoded and sent to one that does. Each call can be repeated.
 
 use bilrost::{Message, OwnedMessage};
 use bytes::Bytes;
@@ -60,12 +60,6 @@ pub(crate) trait SetCall: OwnedMessage + Numbered + Send + Sized {
 
     /// The refusal if the set does not exist.
     const UNKNOWN_SET: Refusal = Refusal::Request(RequestError::SetUnknown);
-
-    /// Whether the call is sent again if it may have arrived. That is unsafe if the call proposes a
-    /// command that is not repeatable.
-    fn repetition(&self) -> Repetition {
-        Repetition::Safe
-    }
 
     fn run(
         self,
@@ -145,24 +139,14 @@ impl Sets {
         if !self.exists(set).await? {
             return Err(Failure::Refused(C::UNKNOWN_SET));
         }
-
-        let envelope = CallEnvelope {
-            set,
-            number: C::NUMBER,
-            body: call.encode_to_bytes(),
-            traceparent: traces::traceparent(),
-        };
-        let reply = Box::pin(self.call_remote(envelope, call.repetition())).await?;
+        let reply = Box::pin(self.call_remote(set, C::NUMBER, call.encode_to_bytes())).await?;
         C::Reply::decode(reply).map_err(undecodable_reply)
     }
 
-    async fn call_remote(
-        &self,
-        envelope: CallEnvelope,
-        repetition: Repetition,
-    ) -> Result<Bytes, Failure> {
-        let message = PeerCall::Set.encode(&envelope);
-        let forwarded = self.forward(envelope.set, message, repetition).await?;
+    async fn call_remote(&self, set: SetId, number: u16, body: Bytes) -> Result<Bytes, Failure> {
+        let envelope = CallEnvelope { set, number, body, traceparent: traces::traceparent() };
+        let forwarded =
+            self.forward(set, PeerCall::Set.encode(&envelope), Repetition::Safe).await?;
         let result = CallResult::decode(forwarded.reply).map_err(undecodable_reply)?.into_reply();
 
         // "Not applied" describes only the last attempt. An earlier one may have had an effect.

@@ -107,6 +107,7 @@ impl Accounts {
                 max_payment: Some(max_payment),
                 max_day: Some(max_day),
                 is_initial: true,
+                id: None,
             };
             self.ledger_writer.execute(Operation::SetSpendingLimit(limit), COMMAND_TIMEOUT).await?;
         }

@@ -138,7 +138,12 @@ async fn a_refused_first_funding_leaves_no_user() {
     let mut ledger = ledger_client(&node);
     let open = OpenAccountRequest { account: id(7), kind: AccountKind::User.into(), currency: 0 };
     ledger.open_account(with_token(PROGRAM_CREDENTIAL, open)).await.expect("opened");
-    let limit = RestrictAccountRequest { account: id(7), ceiling_fen: Some(100), frozen: None };
+    let limit = RestrictAccountRequest {
+        account: id(7),
+        ceiling_fen: Some(100),
+        frozen: None,
+        ..Default::default()
+    };
     ledger.restrict_account(with_token(PROGRAM_CREDENTIAL, limit)).await.expect("restricted");
 
     let user = json!({ "user": hex_id(7), "name": "Ann", "fund_fen": 101 });

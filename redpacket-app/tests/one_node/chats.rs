@@ -179,3 +179,33 @@ fn a_member_succeeds_the_owner_and_the_last_one_deletes_the_chat() {
     }
     assert_eq!(join(&node, 1, &invitation), (404, codes::CHAT_UNKNOWN));
 }
+
+#[test]
+fn a_late_copy_of_a_request_undoes_no_later_change() {
+    let node = start();
+    let change = |path, user, id: u128, mut body: Value| {
+        body["id"] = json!(hex_id(id));
+        post(&node, path, user, body)
+    };
+    let is_member = |user| get(&node, "/api/chat", user, "").status_and_code() == OK;
+
+    let create = || change("/api/chats", 1, 1, json!({ "name": "chat" }));
+    let invitation = invitation_in(&create());
+    let join = |id| change("/api/join", 2, id, json!({ "invitation": invitation }));
+    let leave = |user, id| change("/api/leave", user, id, json!({})).status_and_code();
+
+    // An id that is used for two different changes makes neither a repeat.
+    assert_eq!([join(2).status_and_code(), leave(2, 2)], [OK; 2]);
+    join(2);
+    assert!(!is_member(2));
+
+    assert_eq!([join(3).status_and_code(), leave(2, 2)], [OK; 2]);
+    assert!(is_member(2));
+
+    let replace = || invitation_in(&change("/api/invitation", 1, 4, json!({})));
+    assert_eq!(replace(), replace());
+
+    assert_eq!([leave(2, 5), leave(1, 6)], [OK; 2]);
+    create();
+    assert!(!is_member(1));
+}

@@ -8,9 +8,10 @@ use std::time::Instant;
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use redpacket_proto::ledger::v1::{
     AccountKind, BalanceAtRequest, BatchRequest, CloseAccountRequest, FollowJournalRequest,
-    FundRequest, GetAccountRequest, GetTransferRequest, HoldRequest, OpenAccountRequest,
-    PostRequest, RestrictAccountRequest, StatementLineKind, StatementRequest, TransferRequest,
-    TransferState, VoidRequest, WatchAccountRequest, WithdrawRequest,
+    FundRequest, GetAccountRequest, GetPaymentLimitsRequest, GetTransferRequest, HoldRequest,
+    LimitPaymentsRequest, OpenAccountRequest, PostRequest, RestrictAccountRequest,
+    StatementLineKind, StatementRequest, TransferRequest, TransferState, VoidRequest,
+    WatchAccountRequest, WithdrawRequest,
 };
 use tercet_proto::outcome::{Outcome, outcome_of};
 use tercet_wait::Wait;
@@ -20,7 +21,7 @@ use crate::codes::{
     BALANCE_NOT_ZERO, CREDIT_UNKNOWN, CURRENCY_MISMATCH, HOLD_ENDED, HOLD_UNKNOWN, ID_REUSED,
     MAX_BALANCE_EXCEEDED, SAME_ACCOUNT,
 };
-use crate::grpc_helpers::{OTHER_SET, assert_audit_passes, shard_of};
+use crate::grpc_helpers::{OTHER_SET, assert_audit_passes, assert_refused, shard_of};
 use crate::node::{WAIT_TIMEOUT, id, start};
 
 type LedgerApi = LedgerClient<Channel>;
@@ -124,7 +125,8 @@ async fn transfers_are_booked_within_and_between_shards() {
         (Some(1_130), None, (1_130, true)),
         (None, Some(false), (1_130, false)),
     ] {
-        let restrict = RestrictAccountRequest { account: id(ben), ceiling_fen, frozen };
+        let restrict =
+            RestrictAccountRequest { account: id(ben), ceiling_fen, frozen, ..Default::default() };
         ledger_client.restrict_account(restrict).await.expect("the account is updated");
         let request = GetAccountRequest { account: id(ben), max_stale_ms: 0 };
         let account = ledger_client.get_account(request).await.expect("it exists").into_inner();
@@ -308,4 +310,44 @@ async fn statements_and_journals_are_filtered_and_streamed() {
         (first.journal..first.journal + 41).collect::<Vec<_>>(),
         "no gap, and nothing twice"
     );
+}
+
+#[tokio::test]
+async fn a_late_copy_of_a_restriction_or_a_limit_undoes_no_later_one() {
+    let (_node, channel) = start(&["--open-registration"]).await;
+    let mut ledger_client = LedgerClient::new(channel.clone());
+    let ann = 0x100;
+    open_account(&mut ledger_client, ann).await;
+
+    let restrict = |number, frozen| RestrictAccountRequest {
+        account: id(ann),
+        ceiling_fen: None,
+        frozen: Some(frozen),
+        id: id(number),
+    };
+    for request in [restrict(1, false), restrict(2, true), restrict(1, false)] {
+        ledger_client.restrict_account(request).await.expect("it is confirmed");
+    }
+    let request = GetAccountRequest { account: id(ann), max_stale_ms: 0 };
+    assert!(ledger_client.get_account(request).await.expect("it exists").into_inner().frozen);
+
+    let limit = |number, fen| LimitPaymentsRequest {
+        account: id(ann),
+        max_payment_fen: Some(fen),
+        max_day_fen: None,
+        id: id(number),
+    };
+    for request in [limit(3, 900), limit(4, 10), limit(3, 900)] {
+        ledger_client.limit_payments(request).await.expect("it is confirmed");
+    }
+    let limits = ledger_client.get_payment_limits(GetPaymentLimitsRequest { account: id(ann) });
+    assert_eq!(limits.await.expect("it exists").into_inner().max_payment_fen, 10);
+
+    let reused = ledger_client.restrict_account(restrict(2, false)).await;
+    assert_refused(reused, ID_REUSED, "another change under a used id");
+
+    let request = GetTransferRequest { id: id(1), account: id(ann) };
+    let transfer = ledger_client.get_transfer(request).await.expect("a reply").into_inner();
+    assert_eq!(transfer.state(), TransferState::Absent);
+    assert_audit_passes(channel).await;
 }

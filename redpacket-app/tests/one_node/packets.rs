@@ -154,7 +154,12 @@ async fn daily_limit_applies_to_packets() {
         "a new wallet has the limits of the flags"
     );
     for (max_payment_fen, max_day_fen) in [(Some(1_500), None), (None, Some(1_800))] {
-        let limit = LimitPaymentsRequest { account: id(1), max_payment_fen, max_day_fen };
+        let limit = LimitPaymentsRequest {
+            account: id(1),
+            max_payment_fen,
+            max_day_fen,
+            ..Default::default()
+        };
         ledger_client.limit_payments(limit).await.expect("limited");
     }
     // Another registration keeps the limits that a program has set.

@@ -134,7 +134,8 @@ impl Fixture {
     /// A `ceiling_fen` of 0 removes the limit.
     async fn set_max_balance(&mut self, account: u128, ceiling_fen: i64) {
         let (account, ceiling_fen) = (id(account), Some(ceiling_fen));
-        let restrict = RestrictAccountRequest { account, ceiling_fen, frozen: None };
+        let restrict =
+            RestrictAccountRequest { account, ceiling_fen, frozen: None, ..Default::default() };
         self.ledger_client.restrict_account(restrict).await.expect("the maximum balance is set");
     }
 

@@ -262,7 +262,12 @@ async fn share_for_a_full_wallet_arrives_by_itself_even_without_a_queue() {
     for (order, recipient) in [0x500, 0x600].into_iter().zip(recipients) {
         let max_balance = |ceiling_fen| {
             let ceiling_fen = Some(ceiling_fen);
-            RestrictAccountRequest { account: id(recipient), ceiling_fen, frozen: None }
+            RestrictAccountRequest {
+                account: id(recipient),
+                ceiling_fen,
+                frozen: None,
+                ..Default::default()
+            }
         };
         ledger_client
             .restrict_account(max_balance(FUND_FEN))
@@ -303,7 +308,12 @@ async fn share_that_is_booked_to_another_account_never_shows_as_arrived() {
     fixture(&phone, &recipients).await;
     for (order, recipient) in [0x500, 0x600].into_iter().zip(recipients) {
         let ceiling_fen = Some(FUND_FEN);
-        let restrict = RestrictAccountRequest { account: id(recipient), ceiling_fen, frozen: None };
+        let restrict = RestrictAccountRequest {
+            account: id(recipient),
+            ceiling_fen,
+            frozen: None,
+            ..Default::default()
+        };
         ledger_client.restrict_account(restrict).await.expect("the maximum balance is set");
         assert_eq!(send_and_open(&phone, order, recipient).await, CreditState::Waiting);
         let (shard, number) = wait_for_suspense_item(&mut ledger_client, recipient).await;

@@ -9,6 +9,9 @@ import { Avatar, Field, Form, Icon, InputError, Loading, Row, Screen, useLoad } 
 
 export const getMembers = (chat) => getAll("/api/members", "members", { chat });
 
+/** The id makes the server apply the change once, however often and late it arrives. */
+const changeChat = (path, fields) => post(path, { ...fields, id: randomId() });
+
 /** The user's chats, the most recently active first; undefined before the first event. */
 function useChats() {
   const state = useStore(userState);
@@ -116,7 +119,7 @@ export function NewChat() {
   // The first four digits of an id name its set. A chat is stored in that of its creator.
   const [chat] = useState(() => session.value.user.slice(0, 4) + randomId().slice(4));
   async function create({ name }) {
-    await post("/api/chats", { chat, name: name.trim() });
+    await changeChat("/api/chats", { chat, name: name.trim() });
     navigate(`chat-info/${chat}`);
   }
   function openInvitation({ link }) {
@@ -159,7 +162,7 @@ export function ChatInfo({ args: [chat] }) {
   const size = useStore(userState)?.chats.find((own) => own.chat === chat)?.members;
   const { data: info, error, reload } = useLoad(() => get("/api/chat", { chat }), [size]);
   const isOwner = info?.owner === session.value?.user;
-  const replace = () => post("/api/invitation", { chat }).then(reload);
+  const replace = () => changeChat("/api/invitation", { chat }).then(reload);
   return html`
     <${Screen} title=${info?.name ?? t("chatInfo")} back="chat/${chat}">
       ${
@@ -187,7 +190,7 @@ export function ChatInfo({ args: [chat] }) {
 export function RemoveMembers({ args: [chat] }) {
   const { data: members, error, reload } = useLoad(() => getMembers(chat));
   const remove = (member) =>
-    post("/api/members/remove", { chat, member }).then(reload, (error) =>
+    changeChat("/api/members/remove", { chat, member }).then(reload, (error) =>
       showToast(errorText(error)),
     );
   const row = ({ user, name }) => html`
@@ -212,7 +215,7 @@ export function RemoveMembers({ args: [chat] }) {
 }
 
 export function Leave({ args: [chat] }) {
-  const leave = () => post("/api/leave", { chat }).then(() => navigate("chats"));
+  const leave = () => changeChat("/api/leave", { chat }).then(() => navigate("chats"));
   return html`
     <${Screen} title=${t("leaveChat")} back="chat-info/${chat}">
       <${Form} submit=${t("leaveChat")} onSubmit=${leave}>
@@ -224,7 +227,8 @@ export function Leave({ args: [chat] }) {
 
 export function Join({ args: [chat, invitation = ""] }) {
   const { data: info, error } = useLoad(() => get("/api/chat", { chat, invitation }));
-  const join = () => post("/api/join", { chat, invitation }).then(() => navigate(`chat/${chat}`));
+  const join = () =>
+    changeChat("/api/join", { chat, invitation }).then(() => navigate(`chat/${chat}`));
   return html`
     <${Screen} title=${t("invitation")} back="chats">
       ${

@@ -98,11 +98,17 @@ fn packets_cost_as_much_after_a_month() {
     }
     run.accept(
         "create",
-        &Command::CreateChat { chat: CHAT, owner: USER, name: name(), owner_name: name() },
+        &Command::CreateChat {
+            chat: CHAT,
+            owner: USER,
+            name: name(),
+            owner_name: name(),
+            id: None,
+        },
     );
     run.accept(
         "create",
-        &Command::JoinChat { chat: CHAT, user: UserId(2), invitation: 1, name: name() },
+        &Command::JoinChat { chat: CHAT, user: UserId(2), invitation: 1, name: name(), id: None },
     );
     // Its credit and its refund are never booked, so both indexes have a row before all tombstones.
     let (stuck, _) = run.create_and_open(0, 2);

@@ -84,20 +84,24 @@ fn run_on(nodes: u64, scenario: impl AsyncFnOnce(&Cluster) + Send + 'static) {
 }
 
 #[test]
-fn a_node_does_not_propose_the_unfreezing_of_an_account_twice() {
-    run_on(3, async |cluster| {
-        let user = UserId(SET.id(0x77_0000));
-        register(&phone_client([1]), user).await.expect("a registration");
-        let ledger = LedgerClient::new(channel(Server::App.grpc_address(1)));
+fn a_node_proposes_the_unfreezing_of_an_account_again_only_if_it_has_an_id() {
+    for has_id in [false, true] {
+        run_on(3, async move |cluster| {
+            let user = UserId(SET.id(0x77_0000));
+            register(&phone_client([1]), user).await.expect("a registration");
+            let ledger = LedgerClient::new(channel(Server::App.grpc_address(1)));
 
-        let request = RestrictAccountRequest {
-            account: bytes(user.0),
-            ceiling_fen: None,
-            frozen: Some(false),
-        };
-        let unfreeze = async || ledger.clone().restrict_account(request.clone()).await.map(drop);
-        assert!(!is_confirmed_despite_stuck_copy(cluster, 1, unfreeze).await);
-    });
+            let request = RestrictAccountRequest {
+                account: bytes(user.0),
+                ceiling_fen: None,
+                frozen: Some(false),
+                id: if has_id { bytes(0x7a_0000) } else { Bytes::new() },
+            };
+            let unfreeze =
+                async || ledger.clone().restrict_account(request.clone()).await.map(drop);
+            assert_eq!(is_confirmed_despite_stuck_copy(cluster, 1, unfreeze).await, has_id);
+        });
+    }
 }
 
 #[test]
@@ -117,7 +121,7 @@ fn a_node_proposes_the_opening_of_an_account_again() {
 
 /// The called node has no replica of the chat's set, so it forwards a call and not a command.
 #[test]
-fn a_node_does_not_forward_the_change_of_a_chat_twice() {
+fn a_node_forwards_the_change_of_a_chat_again() {
     run_on(6, async |cluster| {
         let node = *nodes_of(cluster, OTHER_SET).await.last().expect("a set has nodes");
         assert!(!nodes_of(cluster, SET).await.contains(&node));
@@ -130,6 +134,6 @@ fn a_node_does_not_forward_the_change_of_a_chat_twice() {
         phone.create_chat(&owner, chat, "late").await.expect("a chat");
 
         let leave = async || phone.without_retries().leave_chat(&member, chat).await;
-        assert!(!is_confirmed_despite_stuck_copy(cluster, node, leave).await);
+        assert!(is_confirmed_despite_stuck_copy(cluster, node, leave).await);
     });
 }

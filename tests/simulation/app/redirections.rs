@@ -64,7 +64,12 @@ impl Scenario {
         let fund = FundRequest { id, account: bytes(SENDER.0), amount_fen: 100, currency: 0 };
         scenario.ledger.fund(fund).await.expect("a funding");
         let account = bytes(RECIPIENT.0);
-        let restrict = RestrictAccountRequest { account, ceiling_fen: Some(1), frozen: None };
+        let restrict = RestrictAccountRequest {
+            account,
+            ceiling_fen: Some(1),
+            frozen: None,
+            ..Default::default()
+        };
         scenario.ledger.restrict_account(restrict).await.expect("a restriction");
         scenario
     }
@@ -157,6 +162,7 @@ impl Scenario {
             account: bytes(RECIPIENT.0),
             ceiling_fen: Some(100),
             frozen: None,
+            ..Default::default()
         };
         self.ledger.restrict_account(restrict).await.expect("a higher limit");
         sleep(CATCH_UP_TIMEOUT).await;

@@ -105,24 +105,9 @@ impl LedgerCalls {
         Q: Clone,
         F: Future<Output = Result<Response<R>, Status>>,
     {
-        let (reply, _may_have_happened) = self.call_tracked(name, request, call).await?;
-        Ok(reply)
-    }
-
-    /// As [`Self::call`]. Also returns whether the outcome of an earlier attempt is unknown.
-    pub(crate) async fn call_tracked<Q, R, F>(
-        &self,
-        name: &str,
-        request: &Q,
-        call: impl Fn(LedgerClient<Channel>, Request<Q>) -> F,
-    ) -> Result<(R, bool), LedgerError>
-    where
-        Q: Clone,
-        F: Future<Output = Result<Response<R>, Status>>,
-    {
         let attempt = |credential: Option<BearerToken>| {
             let call = &call;
-            Box::pin(self.nodes.call_tracked(CALL_TIMEOUT, move |channel| {
+            Box::pin(self.nodes.call(CALL_TIMEOUT, move |channel| {
                 let request = with_credential(request.clone(), credential.as_ref());
                 call(LedgerClient::new(channel), request)
             }))

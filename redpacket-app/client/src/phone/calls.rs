@@ -102,7 +102,7 @@ impl PhoneClient {
     }
 }
 
-/// Chats.
+/// Chats. Each change has an id, so that its retries are applied once.
 impl PhoneClient {
     /// Creates a chat with the user as its owner. A repeat changes nothing.
     pub async fn create_chat(
@@ -111,7 +111,8 @@ impl PhoneClient {
         chat: Id,
         name: &str,
     ) -> Result<Chat, PhoneError> {
-        self.post(session, "/api/chats", json!({ "chat": hex(chat), "name": name })).await?.parse()
+        let body = json!({ "chat": hex(chat), "name": name, "id": hex(rand::random()) });
+        self.post(session, "/api/chats", body).await?.parse()
     }
 
     /// Joins a chat. A member sees and opens only the packets that are sent afterwards.
@@ -121,13 +122,15 @@ impl PhoneClient {
         chat: Id,
         invitation: Id,
     ) -> Result<Chat, PhoneError> {
-        let body = json!({ "chat": hex(chat), "invitation": hex(invitation) });
+        let body =
+            json!({ "chat": hex(chat), "invitation": hex(invitation), "id": hex(rand::random()) });
         self.post(session, "/api/join", body).await?.parse()
     }
 
     /// Leaves a chat.
     pub async fn leave_chat(&self, session: &Session, chat: Id) -> Result<(), PhoneError> {
-        self.post(session, "/api/leave", json!({ "chat": hex(chat) })).await.map(drop)
+        let body = json!({ "chat": hex(chat), "id": hex(rand::random()) });
+        self.post(session, "/api/leave", body).await.map(drop)
     }
 
     /// A chat of which the user is a member.

@@ -66,11 +66,18 @@ fn changing_one_limit_keeps_the_others() {
             account,
             max_balance: max_balance.map(Fen),
             is_frozen,
+            id: None,
         })
     };
     let limit = |max_payment: Option<i64>, max_day: Option<i64>, is_initial| {
         let (max_payment, max_day) = (max_payment.map(Fen), max_day.map(Fen));
-        Operation::SetSpendingLimit(SetSpendingLimit { account, max_payment, max_day, is_initial })
+        Operation::SetSpendingLimit(SetSpendingLimit {
+            account,
+            max_payment,
+            max_day,
+            is_initial,
+            id: None,
+        })
     };
     for (change, max_balance, status) in [
         (restrict(None, Some(true)), 0, AccountStatus::Frozen),

@@ -159,7 +159,9 @@ impl Model {
                 self.sent_to_other_shards += transfer.money.amount.0;
                 Ok("sent")
             }
-            Operation::RestrictAccount(RestrictAccount { account, max_balance, is_frozen }) => {
+            Operation::RestrictAccount(RestrictAccount {
+                account, max_balance, is_frozen, ..
+            }) => {
                 if !self.balances.contains_key(&account.0) {
                     return Err(Refusal::AccountUnknown);
                 }

@@ -278,6 +278,7 @@ pub(crate) fn restrict(account: u128, max_balance: i64, is_frozen: bool) -> Oper
         account: AccountId(account),
         max_balance: Some(Fen(max_balance)),
         is_frozen: Some(is_frozen),
+        id: None,
     })
 }
 
@@ -288,6 +289,7 @@ pub(crate) fn limit(account: u128, max_payment: i64, max_day: i64) -> Operation 
         max_payment: Some(Fen(max_payment)),
         max_day: Some(Fen(max_day)),
         is_initial: false,
+        id: None,
     })
 }
 

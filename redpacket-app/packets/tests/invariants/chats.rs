@@ -1,7 +1,9 @@
 //! Invitations, leaving and removal, and which packets a member can open.
 
-use redpacket_packets::limits::INVITATION_LIFETIME_MS;
-use redpacket_packets::{Chat, Command, OpenPacket, PacketId, Refusal, Reply, UserId, read};
+use redpacket_packets::limits::{INVITATION_LIFETIME_MS, MAX_CHAT_CHANGE_IDS};
+use redpacket_packets::{
+    Chat, ChatChangeId, Command, OpenPacket, PacketId, Refusal, Reply, UserId, read,
+};
 
 use crate::shard::{CHAT, HOME, SENDER, TestShard, lucky, name, register};
 
@@ -20,12 +22,15 @@ fn chat(shard: &TestShard) -> Chat {
 }
 
 fn join(shard: &mut TestShard, user: UserId, invitation: u64) -> Reply {
-    shard.run(&Command::JoinChat { chat: CHAT, user, invitation, name: name() })
+    shard.run(&Command::JoinChat { chat: CHAT, user, invitation, name: name(), id: None })
 }
 
 fn leave(shard: &mut TestShard, user: UserId) {
     let successor = read::successor(&shard.store, CHAT, user).expect("rows");
-    assert_eq!(shard.run(&Command::LeaveChat { chat: CHAT, user, successor }), Reply::Done);
+    assert_eq!(
+        shard.run(&Command::LeaveChat { chat: CHAT, user, successor, id: None }),
+        Reply::Done
+    );
     shard.check();
 }
 
@@ -43,7 +48,7 @@ fn an_invitation_expires_and_only_its_replacement_is_valid() {
     shard.advance(INVITATION_LIFETIME_MS);
     assert_eq!(join(&mut shard, GUEST, first), INVALID);
     assert_eq!(join(&mut shard, UserId(2), first), Reply::Done, "a repeat");
-    shard.run(&Command::ReplaceInvitation { chat: CHAT, owner: SENDER });
+    shard.run(&Command::ReplaceInvitation { chat: CHAT, owner: SENDER, id: None });
     shard.advance(INVITATION_LIFETIME_MS - 1);
     assert_eq!(join(&mut shard, GUEST, first), INVALID);
     let second = chat(&shard).invitation;
@@ -59,7 +64,7 @@ fn a_removed_member_cannot_open_or_return_even_after_leaving_first() {
             leave(&mut shard, user);
         }
         shard.advance(1);
-        let removal = Command::RemoveFromChat { chat: CHAT, owner: SENDER, user };
+        let removal = Command::RemoveFromChat { chat: CHAT, owner: SENDER, user, id: None };
         assert_eq!(shard.run(&removal), Reply::Done);
         assert_eq!(join(&mut shard, user, before.invitation), INVALID);
         assert!(!can_open(&mut shard, packet, user));
@@ -105,6 +110,7 @@ fn the_oldest_member_succeeds_the_owner_and_the_last_one_leaves_no_row() {
         owner: GUEST,
         owner_name: name(),
         name: "mine".to_owned(),
+        id: None,
     });
     assert!(!can_open(&mut shard, packet, GUEST));
     assert_eq!(join(&mut shard, SENDER, 1), INVALID);
@@ -118,4 +124,51 @@ fn a_packet_that_is_created_late_is_for_the_members_at_its_payment() {
     assert_eq!(join(&mut shard, GUEST, 1), Reply::Done);
     let last_at = |time| read::audience_at(&shard.store, CHAT, time).expect("rows").last_membership;
     assert_eq!((last_at(paid), last_at(paid.plus(1))), (before, before + 1));
+}
+
+#[test]
+fn a_late_copy_of_a_change_undoes_no_later_change() {
+    let mut shard = shard();
+    let id = |number| Some(ChatChangeId(number));
+    let joining = |invitation, number| Command::JoinChat {
+        chat: CHAT,
+        user: GUEST,
+        invitation,
+        name: name(),
+        id: id(number),
+    };
+
+    // Each invitation and membership takes a number, and the three members have those up to 4.
+    let changes = [
+        joining(1, 1),
+        Command::LeaveChat { chat: CHAT, user: GUEST, successor: None, id: id(2) },
+        Command::RemoveFromChat { chat: CHAT, owner: SENDER, user: GUEST, id: id(3) },
+        Command::ReplaceInvitation { chat: CHAT, owner: SENDER, id: id(4) },
+        joining(7, 5),
+    ];
+    for (position, change) in changes.iter().enumerate() {
+        assert_eq!(shard.run(change), Reply::Done, "{change:?}");
+
+        let expected = chat(&shard);
+        for copy in &changes[..=position] {
+            assert_eq!(shard.run(copy), Reply::Done, "{copy:?}");
+            assert_eq!(chat(&shard), expected, "{copy:?} after {change:?}");
+        }
+    }
+    shard.check();
+}
+
+#[test]
+fn only_the_latest_changes_of_a_user_are_remembered() {
+    let mut shard = shard();
+    let mut is_applied = |number| {
+        let before = chat(&shard).invitation;
+        let id = Some(ChatChangeId(number));
+        shard.run(&Command::ReplaceInvitation { chat: CHAT, owner: SENDER, id });
+        chat(&shard).invitation != before
+    };
+
+    assert!((0..=MAX_CHAT_CHANGE_IDS as u128).all(&mut is_applied));
+    assert!(!is_applied(1));
+    assert!(is_applied(0));
 }

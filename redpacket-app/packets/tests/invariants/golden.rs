@@ -63,8 +63,9 @@ fn commands_have_golden_bytes() {
             owner: user,
             owner_name: name(),
             name: "us".to_owned(),
+            id: None,
         },
-        Command::JoinChat { chat: ChatId(4), user, invitation: 1, name: name() },
+        Command::JoinChat { chat: ChatId(4), user, invitation: 1, name: name(), id: None },
         Command::CreatePacket {
             packet,
             terms: Box::new(all_terms_set),
@@ -95,9 +96,9 @@ fn commands_have_golden_bytes() {
         Command::Tick { packets: vec![packet] },
         Command::RefundOrphanedPayment(orphaned_payment(10, 300)),
         put_login(2, login("li", 1)),
-        Command::LeaveChat { chat: ChatId(4), user, successor: Some(UserId(3)) },
-        Command::RemoveFromChat { chat: ChatId(4), owner: user, user: UserId(3) },
-        Command::ReplaceInvitation { chat: ChatId(4), owner: user },
+        Command::LeaveChat { chat: ChatId(4), user, successor: Some(UserId(3)), id: None },
+        Command::RemoveFromChat { chat: ChatId(4), owner: user, user: UserId(3), id: None },
+        Command::ReplaceInvitation { chat: ChatId(4), owner: user, id: None },
         Command::VoidPacket {
             packet: Some(SettledPacket { packet, taken: 3, luckiest: None }),
             audited: 5,

@@ -90,6 +90,7 @@ fn members_and_chats_are_listed_by_id() {
         owner: UserId(3),
         owner_name: name(),
         name: "family".to_owned(),
+        id: None,
     });
     let ids = |users: &[(UserId, _)]| users.iter().map(|(user, _)| user.0).collect::<Vec<_>>();
     let first = lists::members(&shard.store, CHAT, None, 3).expect("rows");
@@ -190,6 +191,7 @@ fn every_change_of_a_list_is_reported() {
                 owner: UserId(3),
                 owner_name: name(),
                 name: "two".to_owned(),
+                id: None,
             };
             assert_eq!(shard.run(&chat), Reply::Done);
         },
@@ -199,7 +201,8 @@ fn every_change_of_a_list_is_reported() {
                     chat: ChatId(0xc1),
                     user: UserId(1),
                     invitation: 5,
-                    name: name()
+                    name: name(),
+                    id: None
                 }),
                 Reply::Done
             );

@@ -71,7 +71,10 @@ fn a_recovered_shard_skips_invitations_and_tells_the_other_sets() {
     shard.store.commit(&applied.rows);
     assert!(shard.host.recovery().is_read_only);
 
-    assert_eq!(shard.run(&Command::ReplaceInvitation { chat: CHAT, owner: SENDER }), Reply::Done);
+    assert_eq!(
+        shard.run(&Command::ReplaceInvitation { chat: CHAT, owner: SENDER, id: None }),
+        Reply::Done
+    );
     let chat = read::chat_in(&shard.store, shard.set, CHAT).expect("rows").expect("a chat");
     assert!(chat.invitation > shard.now.0);
     let targets: Vec<_> = shard.host.outbox_status().iter().map(|it| it.target.shard).collect();

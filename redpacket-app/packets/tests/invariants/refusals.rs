@@ -110,7 +110,15 @@ fn refused_creates() -> Vec<(Command, Refusal)> {
 /// Other commands that are refused.
 fn other_refusals() -> Vec<(Command, Refusal)> {
     let missing_user = UserId(99);
-    let leave_to = |successor| Command::LeaveChat { chat: CHAT, user: SENDER, successor };
+    let leave_to = |successor| Command::LeaveChat { chat: CHAT, user: SENDER, successor, id: None };
+    let join = |chat, user, invitation| Command::JoinChat {
+        chat,
+        user,
+        invitation,
+        name: name(),
+        id: None,
+    };
+
     vec![
         (open(id(9), 2), Refusal::PacketUnknown),
         (Command::MarkRefunded { packet: id(9) }, Refusal::PacketUnknown),
@@ -123,43 +131,36 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
                 owner: UserId(2),
                 owner_name: name(),
                 name: "new year".to_owned(),
+                id: None,
             },
             Refusal::AlreadyExists,
         ),
         (register_as(9, ""), Refusal::BadName),
         (register_as(9, &"x".repeat(MAX_NAME_BYTES + 1)), Refusal::BadName),
         (open(id(1), 99), Refusal::UserUnknown),
-        (
-            Command::JoinChat { chat: CHAT, user: missing_user, invitation: 1, name: name() },
-            Refusal::UserUnknown,
-        ),
+        (join(CHAT, missing_user, 1), Refusal::UserUnknown),
         (
             Command::CreateChat {
                 chat: ChatId(9),
                 owner: missing_user,
                 owner_name: name(),
                 name: "n".to_owned(),
+                id: None,
             },
             Refusal::UserUnknown,
         ),
-        (
-            Command::JoinChat { chat: ChatId(9), user: UserId(2), invitation: 1, name: name() },
-            Refusal::ChatUnknown,
-        ),
+        (join(ChatId(9), UserId(2), 1), Refusal::ChatUnknown),
         (put_login(2, login(&"n".repeat(MAX_NAME_BYTES + 1), 1)), Refusal::BadName),
         (put_login(missing_user.0, login("eve", 1)), Refusal::UserUnknown),
         (put_login(1, login("ann", 3)), Refusal::LoginChanged),
+        (join(CHAT, UserId(5), 2), Refusal::InvitationInvalid),
+        (Command::ReplaceInvitation { chat: CHAT, owner: UserId(2), id: None }, Refusal::NotOwner),
         (
-            Command::JoinChat { chat: CHAT, user: UserId(5), invitation: 2, name: name() },
-            Refusal::InvitationInvalid,
-        ),
-        (Command::ReplaceInvitation { chat: CHAT, owner: UserId(2) }, Refusal::NotOwner),
-        (
-            Command::RemoveFromChat { chat: CHAT, owner: UserId(2), user: UserId(3) },
+            Command::RemoveFromChat { chat: CHAT, owner: UserId(2), user: UserId(3), id: None },
             Refusal::NotOwner,
         ),
         (
-            Command::RemoveFromChat { chat: CHAT, owner: SENDER, user: SENDER },
+            Command::RemoveFromChat { chat: CHAT, owner: SENDER, user: SENDER, id: None },
             Refusal::SuccessorNeeded,
         ),
         (leave_to(None), Refusal::SuccessorNeeded),
@@ -232,12 +233,19 @@ fn a_full_chat_refuses_new_members() {
             chat: CHAT,
             user: UserId(1_000),
             invitation: 1,
-            name: name()
+            name: name(),
+            id: None
         }),
         Refusal::ChatFull
     );
     assert_eq!(
-        shard.run(&Command::JoinChat { chat: CHAT, user: UserId(2), invitation: 1, name: name() }),
+        shard.run(&Command::JoinChat {
+            chat: CHAT,
+            user: UserId(2),
+            invitation: 1,
+            name: name(),
+            id: None
+        }),
         Reply::Done
     );
     shard.check();

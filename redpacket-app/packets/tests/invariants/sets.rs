@@ -103,10 +103,16 @@ impl Sets {
     /// Joins the chat, or creates it if there is none.
     fn join(&mut self, user: UserId) {
         let command = match self.chat_in(HOME).map(|chat| chat.invitation) {
-            Some(invitation) => Command::JoinChat { chat: CHAT, user, invitation, name: name() },
-            None => {
-                Command::CreateChat { chat: CHAT, owner: user, name: name(), owner_name: name() }
+            Some(invitation) => {
+                Command::JoinChat { chat: CHAT, user, invitation, name: name(), id: None }
             }
+            None => Command::CreateChat {
+                chat: CHAT,
+                owner: user,
+                name: name(),
+                owner_name: name(),
+                id: None,
+            },
         };
         assert_eq!(self.at(HOME).run(&command), Reply::Done);
     }
@@ -114,7 +120,10 @@ impl Sets {
     fn leave(&mut self, user: UserId) {
         let shard = self.at(HOME);
         let successor = read::successor(&shard.store, CHAT, user).expect("rows");
-        assert_eq!(shard.run(&Command::LeaveChat { chat: CHAT, user, successor }), Reply::Done);
+        assert_eq!(
+            shard.run(&Command::LeaveChat { chat: CHAT, user, successor, id: None }),
+            Reply::Done
+        );
     }
 
     /// Sends a packet, unless the sender's home knows that the sender may not.
@@ -219,7 +228,7 @@ impl Sets {
             Step::Leave(user) => self.leave(user),
             Step::Remove(user) => {
                 let Some(Chat { owner, .. }) = self.chat_in(HOME) else { return };
-                self.at(HOME).run(&Command::RemoveFromChat { chat: CHAT, owner, user });
+                self.at(HOME).run(&Command::RemoveFromChat { chat: CHAT, owner, user, id: None });
             }
             Step::Send(sender, shares) => drop(self.send(sender, lucky(0, 100, shares))),
             Step::SendDirect(sender, to) => drop(self.send(sender, direct(0, to.0, 8))),

@@ -46,6 +46,7 @@ impl TestShard {
             owner: SENDER,
             owner_name: name(),
             name: "new year".to_owned(),
+            id: None,
         };
         assert_eq!(shard.run(&chat), Reply::Done);
         for user in 2..=users {
@@ -54,7 +55,8 @@ impl TestShard {
                     chat: CHAT,
                     user: UserId(user),
                     invitation: 1,
-                    name: name()
+                    name: name(),
+                    id: None
                 }),
                 Reply::Done
             );

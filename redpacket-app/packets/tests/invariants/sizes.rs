@@ -32,7 +32,13 @@ fn oversized_commands() -> Vec<(Command, Refusal)> {
     let mut commands = vec![
         (Command::RegisterUser { user: SENDER, name: text() }, Refusal::BadName),
         (
-            Command::CreateChat { chat: CHAT, owner: SENDER, owner_name: name(), name: text() },
+            Command::CreateChat {
+                chat: CHAT,
+                owner: SENDER,
+                owner_name: name(),
+                name: text(),
+                id: None,
+            },
             Refusal::BadName,
         ),
         (create(PacketTerms { greeting: text(), ..lucky(1, 9, 9) }), Refusal::GreetingTooLong),
@@ -55,11 +61,17 @@ fn oversized_commands() -> Vec<(Command, Refusal)> {
         ),
         (Command::OpenPacket(opening), Refusal::BadName),
         (
-            Command::JoinChat { chat: CHAT, user: SENDER, invitation: 1, name: text() },
+            Command::JoinChat { chat: CHAT, user: SENDER, invitation: 1, name: text(), id: None },
             Refusal::BadName,
         ),
         (
-            Command::CreateChat { chat: CHAT, owner: SENDER, name: name(), owner_name: text() },
+            Command::CreateChat {
+                chat: CHAT,
+                owner: SENDER,
+                name: name(),
+                owner_name: text(),
+                id: None,
+            },
             Refusal::BadName,
         ),
         (put_login(1, login(&text(), 1)), Refusal::BadName),

@@ -32,6 +32,14 @@ pub(crate) fn transfer_id(bytes: &Bytes) -> Decoded<TransferId> {
     id(bytes).map(TransferId)
 }
 
+/// The id of a change, or `None` if the field is empty. Refuses: `BadId`.
+pub(crate) fn optional_transfer_id(bytes: &Bytes) -> Decoded<Option<TransferId>> {
+    if bytes.is_empty() {
+        return Ok(None);
+    }
+    transfer_id(bytes).map(Some)
+}
+
 /// Refuses: `BadField`.
 pub(crate) fn customer_kind(kind: AccountKind) -> Decoded<CustomerKind> {
     match kind {

@@ -48,6 +48,7 @@ pub(super) async fn restrict(
         account,
         max_balance: request.ceiling_fen.map(redpacket_ledger::Fen),
         is_frozen: request.frozen,
+        id: decode::optional_transfer_id(&request.id)?,
     };
     let operation = Operation::RestrictAccount(restrict);
     set.tenpay.ledger_writer.execute_expecting(operation, Effect::Updated).await?;

@@ -23,6 +23,7 @@ pub(super) async fn set(
         max_payment: request.max_payment_fen.map(Fen),
         max_day: request.max_day_fen.map(Fen),
         is_initial: false,
+        id: decode::optional_transfer_id(&request.id)?,
     };
     let operation = Operation::SetSpendingLimit(limit);
     set.tenpay.ledger_writer.execute_expecting(operation, Effect::Updated).await?;

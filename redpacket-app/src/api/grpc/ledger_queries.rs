@@ -194,7 +194,8 @@ fn read_transfer(
     }
 
     let state = match effect {
-        None => TransferState::Absent,
+        // The id of a restriction or a limit names no transfer.
+        None | Some(Effect::Updated) => TransferState::Absent,
         // The payer was debited even if the money went to the suspense account.
         Some(Effect::Booked(_) | Effect::InSuspense(_)) => TransferState::Booked,
         Some(Effect::Sent(_)) if reversal.is_some() => TransferState::Returned,

@@ -1,6 +1,6 @@
 //! Chats in the phone API: members, invitations and timelines.
 
-use redpacket_packets::{ChatId, UserId};
+use redpacket_packets::{ChatChangeId, ChatId, UserId};
 
 use super::call::{Admitted, HttpCall};
 use super::decode::{self, PhoneCommand, PhoneQuery};
@@ -15,8 +15,22 @@ use crate::packet::users::name_of;
 use crate::set::Set;
 
 /// Runs an action of `user`, and replies with the chat as it is afterwards.
-async fn act(set: &Set, chat: ChatId, user: UserId, action: ChatAction) -> JsonReply {
-    json::reply(json::chat_details(chat, set.red_packet.chats.act(chat, user, action).await?))
+async fn act(
+    set: &Set,
+    chat: ChatId,
+    user: UserId,
+    action: ChatAction,
+    id: ChatChangeId,
+) -> JsonReply {
+    let view = set.red_packet.chats.act(chat, user, action, id).await?;
+    json::reply(json::chat_details(chat, view))
+}
+
+/// The id of a request. If it has none, a random one still makes this node's own retries safe.
+/// Refuses: `BadId`.
+fn change_id(command: &PhoneCommand) -> Result<ChatChangeId, RequestError> {
+    let id = decode::optional_id(&command.id)?;
+    Ok(ChatChangeId(id.unwrap_or_else(rand::random)))
 }
 
 pub(super) async fn create_chat(call: HttpCall) -> JsonReply {
@@ -24,13 +38,14 @@ pub(super) async fn create_chat(call: HttpCall) -> JsonReply {
     let Admitted { _permit, user: owner, set } =
         call.admit(&command.user, RequestClass::List).await?;
     let chat = decode::chat(&command.chat)?;
+    let id = change_id(&command)?;
 
     let owner_name = name_of(&set.shards, owner).await?;
     if !set.shards.sets.exists(chat.set()).await? {
         return Err(RequestError::SetUnknown.into());
     }
 
-    act(&set, chat, owner, ChatAction::Create { name: command.name, owner_name }).await
+    act(&set, chat, owner, ChatAction::Create { name: command.name, owner_name }, id).await
 }
 
 pub(super) async fn chat(call: HttpCall) -> JsonReply {
@@ -39,7 +54,7 @@ pub(super) async fn chat(call: HttpCall) -> JsonReply {
     let chat = decode::chat(&query.chat)?;
     let code = decode::optional_id(&query.invitation)?.map(InvitationCode);
 
-    act(&set, chat, user, ChatAction::Read { code }).await
+    act(&set, chat, user, ChatAction::Read { code }, ChatChangeId::default()).await
 }
 
 pub(super) async fn join_chat(call: HttpCall) -> JsonReply {
@@ -49,13 +64,15 @@ pub(super) async fn join_chat(call: HttpCall) -> JsonReply {
     let code = InvitationCode(decode::id(&command.invitation)?);
 
     let name = name_of(&set.shards, user).await?;
-    act(&set, chat, user, ChatAction::Join { code, name }).await
+    act(&set, chat, user, ChatAction::Join { code, name }, change_id(&command)?).await
 }
 
 pub(super) async fn leave_chat(call: HttpCall) -> JsonReply {
     let command: PhoneCommand = call.body()?;
     let Admitted { _permit, user, set } = call.admit(&command.user, RequestClass::List).await?;
-    set.red_packet.chats.leave(decode::chat(&command.chat)?, user).await?;
+    let chat = decode::chat(&command.chat)?;
+
+    set.red_packet.chats.leave(chat, user, change_id(&command)?).await?;
     empty_reply()
 }
 
@@ -66,14 +83,16 @@ pub(super) async fn remove_from_chat(call: HttpCall) -> JsonReply {
     let chat = decode::chat(&command.chat)?;
     let member = decode::user(&command.member)?;
 
-    act(&set, chat, owner, ChatAction::Remove { member }).await
+    act(&set, chat, owner, ChatAction::Remove { member }, change_id(&command)?).await
 }
 
 pub(super) async fn replace_invitation(call: HttpCall) -> JsonReply {
     let command: PhoneCommand = call.body()?;
     let Admitted { _permit, user: owner, set } =
         call.admit(&command.user, RequestClass::List).await?;
-    act(&set, decode::chat(&command.chat)?, owner, ChatAction::ReplaceInvitation).await
+    let chat = decode::chat(&command.chat)?;
+
+    act(&set, chat, owner, ChatAction::ReplaceInvitation, change_id(&command)?).await
 }
 
 /// Parses the `chat` parameter of a timeline and checks membership. Returns `None` for the value

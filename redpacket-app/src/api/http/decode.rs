@@ -47,6 +47,8 @@ pub(super) struct PhoneCommand {
     pub(super) chat: String,
     pub(super) invitation: String,
     pub(super) member: String,
+    /// The id of a change of a chat.
+    pub(super) id: String,
     pub(super) packet: String,
     pub(super) passphrase: String,
 }

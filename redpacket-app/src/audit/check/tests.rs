@@ -69,8 +69,9 @@ impl Cluster {
                 owner: user,
                 name: name.clone(),
                 owner_name,
+                id: None,
             });
-            cluster.run(&Command::JoinChat { chat: CHAT, user, invitation: 1, name });
+            cluster.run(&Command::JoinChat { chat: CHAT, user, invitation: 1, name, id: None });
         }
         cluster
     }
