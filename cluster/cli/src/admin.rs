@@ -1,7 +1,7 @@
 //! Reads the status of all nodes concurrently, through their `Admin` service. Most commands start
 //! from the resulting [`NodeView`]s, for example to find the leader of a shard.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::join_all;
@@ -21,8 +21,8 @@ use crate::error::Error;
 use crate::limits::{DOWN_AFTER, STATUS_TIMEOUT};
 
 /// The addresses of the nodes that this command has already timed out on, and that have not
-/// responded since.
-static SILENT_ADDRESSES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+/// responded since. Each has the time at which the last wait for it ended.
+static SILENT_ADDRESSES: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
 
 /// A node and its status.
 #[derive(Clone, Debug)]
@@ -78,7 +78,8 @@ pub async fn fetch_statuses(nodes: &[NodeEntry]) -> Vec<NodeView> {
 /// stalls nodes for seconds, and that is when an operator needs the commands.
 ///
 /// A command waits that long only once for a node that stays silent, and never for one that refuses
-/// connections.
+/// connections. After each wait it leaves that node out for [`STATUS_TIMEOUT`]. A change of members
+/// takes many polls, and each would otherwise wait for a host that has lost its power.
 pub async fn wait_for_statuses(nodes: &[NodeEntry]) -> Vec<NodeView> {
     views_of(nodes, join_all(nodes.iter().map(wait_for_status)).await)
 }
@@ -93,9 +94,16 @@ fn views_of(nodes: &[NodeEntry], replies: Vec<Result<StatusReply, StatusError>>)
 
 /// As [`wait_for_statuses`], for one node.
 pub(crate) async fn wait_for_status(entry: &NodeEntry) -> Result<StatusReply, StatusError> {
-    let deadline = Instant::now() + DOWN_AFTER;
+    let last_wait = silent_addresses().get(&entry.grpc).copied();
+    let patience = match last_wait {
+        Some(ended) if ended.elapsed() < STATUS_TIMEOUT => return Err(StatusError::TimedOut),
+        Some(_) => STATUS_TIMEOUT,
+        None => DOWN_AFTER,
+    };
+
+    let began = Instant::now();
     loop {
-        let began = Instant::now();
+        let attempt_began = Instant::now();
         let reply = fetch_status(entry).await;
         if reply.is_ok() {
             silent_addresses().remove(&entry.grpc);
@@ -103,18 +111,20 @@ pub(crate) async fn wait_for_status(entry: &NodeEntry) -> Result<StatusReply, St
         }
 
         // The attempt to connect has a timeout of the same length, which may end first.
-        let has_timed_out = began.elapsed() >= STATUS_TIMEOUT;
-        if !has_timed_out || silent_addresses().contains(&entry.grpc) {
-            return reply;
+        let has_timed_out = attempt_began.elapsed() >= STATUS_TIMEOUT;
+        if has_timed_out && began.elapsed() < patience {
+            continue;
         }
-        if Instant::now() >= deadline {
-            silent_addresses().insert(entry.grpc.clone());
-            return reply;
+
+        // The last attempt may have failed early, because the network has given up on the host.
+        if began.elapsed() >= STATUS_TIMEOUT {
+            silent_addresses().insert(entry.grpc.clone(), Instant::now());
         }
+        return reply;
     }
 }
 
-fn silent_addresses() -> MutexGuard<'static, BTreeSet<String>> {
+fn silent_addresses() -> MutexGuard<'static, BTreeMap<String, Instant>> {
     SILENT_ADDRESSES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -189,11 +199,12 @@ pub fn leader_of(views: &[NodeView], shard: u32) -> Option<String> {
 #[cfg(test)]
 pub(crate) mod tests {
     use std::net::TcpListener;
+    use std::time::Duration;
 
     use tercet_proto::outcome::{self, Hint};
 
     use super::*;
-    use crate::limits::ADMIN_CALL_TIMEOUT;
+    use crate::limits::{ADMIN_CALL_TIMEOUT, STATUS_POLL_INTERVAL};
 
     /// The view of a node that cannot be reached.
     pub(crate) fn down(node: &str) -> NodeView {
@@ -227,16 +238,23 @@ pub(crate) mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_command_waits_only_once_for_a_node_that_does_not_answer() {
+    async fn a_command_waits_long_only_once_for_a_node_that_does_not_answer() {
         let (_listener, node) = silent();
         let nodes = [node];
 
-        for is_first in [true, false] {
+        // The pause before a poll, and the time that the poll takes.
+        for (pause, expected) in [
+            (Duration::ZERO, DOWN_AFTER),
+            (STATUS_POLL_INTERVAL, Duration::ZERO),
+            (STATUS_TIMEOUT, STATUS_TIMEOUT),
+            (STATUS_POLL_INTERVAL, Duration::ZERO),
+        ] {
+            tokio::time::sleep(pause).await;
             let began = Instant::now();
             let views = wait_for_statuses(&nodes).await;
 
             assert!(views.len() == 1 && views[0].reply.is_err(), "{views:?}");
-            assert_eq!(began.elapsed() >= DOWN_AFTER, is_first, "{:?}", began.elapsed());
+            assert_eq!(began.elapsed().as_secs(), expected.as_secs(), "after {pause:?}");
         }
     }
 
