@@ -121,11 +121,17 @@ impl Problem<'_> {
                 "belongs to another cluster, or to this one before a restore",
                 "stop that process, or correct the address",
             ),
-            Self::DiskSlow => {
-                Finding::new("the disk is slow", "repair it, or raise --timer-scale on all nodes")
-            }
+            // A write is timed by the clock, so a thread that waits for a processor looks the same.
+            Self::DiskSlow => Finding::new(
+                "the disk is slow",
+                "unless the host's processors are overloaded, repair it, or raise --timer-scale on \
+                 all nodes",
+            ),
             Self::DiskNearlyFull => Finding::new("the disk is nearly full", "free or add space"),
-            Self::DiskHanging => Finding::new("the disk hangs", "repair it, or replace the node"),
+            Self::DiskHanging => Finding::new(
+                "the disk hangs",
+                "unless the host's processors are overloaded, repair it, or replace the node",
+            ),
             Self::LinkRelayed { peer } => Finding::new(
                 format!("reaches node {peer} only through another node"),
                 "check the network between them",
