@@ -33,13 +33,22 @@ pub enum Error {
     /// The call may have been applied. [`crate::Client::repeating`] repeats it safely under the
     /// same request id. That is not possible for a message that a producer sent in a batch: it has
     /// no request id of its own. A message with a `dedup_id` can be sent again.
-    #[error("unknown (request {} of session {} of shard {}): {reason}", request.sequence, request.session, request.shard)]
+    #[error("unknown{}: {reason}", describe(request))]
     Unknown {
         /// The id under which the call can be repeated. Its session is 0 if the call has no id.
         request: RequestId,
         /// The last failure.
         reason: String,
     },
+}
+
+/// The request id as a remark, or nothing if the call had none.
+fn describe(request: &RequestId) -> String {
+    let RequestId { shard, session, sequence, .. } = request;
+    if *session == 0 {
+        return String::new();
+    }
+    format!(" (request {sequence} of session {session} of shard {shard})")
 }
 
 impl Error {

@@ -11,7 +11,8 @@ use std::path::Path;
 use clap::Subcommand;
 use serde_json::json;
 use tercet_client::{
-    ChangeMessagesRequest, Client, ExplainReply, MessageChange, MessageEvent, MessageResult,
+    ChangeMessagesRequest, Client, Error as ClientError, ExplainReply, MessageChange, MessageEvent,
+    MessageResult,
 };
 use tercet_proto::ids::{parse_message_id, parse_uuid};
 use tercet_proto::queue::v1::PeekedMessage;
@@ -138,7 +139,15 @@ pub(crate) async fn run(options: &CommonOptions, command: MessageCommand) -> Res
         allow_all_refused: true,
         ..ChangeMessagesRequest::default()
     };
-    change_messages(&client, output, &request, &ids).await
+    let change_batch = async |ids: &[String]| {
+        client.change_messages(ChangeMessagesRequest { ids: ids.to_vec(), ..request.clone() }).await
+    };
+
+    let (records, result) = change_messages(&request, &ids, change_batch).await;
+    if result.is_ok() || !records.is_empty() {
+        output.list(&records);
+    }
+    result
 }
 
 /// Replaces `-` by the words of `input`. Fails if any id is invalid, so that nothing is changed.
@@ -165,34 +174,58 @@ fn parse_id(id: &str) -> Result<u64, Error> {
     parse_message_id(id).map_err(|error| Error::InvalidArgument(error.to_string()))
 }
 
-/// Prints one result for each id, also if a later call fails. Returns `false` if any was refused.
+/// Changes the messages batch by batch. Returns the records to print, also after a failure, and
+/// whether no message was refused.
+///
+/// A batch with an unknown outcome does not end the work, because a change of the leader is enough
+/// to cause one.
 async fn change_messages(
-    client: &Client,
-    output: Output,
     request: &ChangeMessagesRequest,
     ids: &[String],
-) -> Result<bool, Error> {
-    let mut results = Vec::new();
-    let mut failure = None;
-    for ids in ids.chunks(MAX_MESSAGES_PER_CALL) {
-        let request = ChangeMessagesRequest { ids: ids.to_vec(), ..request.clone() };
-        match client.change_messages(request).await {
-            Ok(changed) => results.extend(changed),
+    change_batch: impl AsyncFn(&[String]) -> Result<Vec<MessageResult>, ClientError>,
+) -> (Vec<Record>, Result<bool, Error>) {
+    let mut records = Vec::new();
+    let mut are_all_changed = true;
+    let mut lost_reply = None;
+
+    for batch in ids.chunks(MAX_MESSAGES_PER_CALL) {
+        match change_batch(batch).await {
+            Ok(results) => {
+                are_all_changed &= results.iter().all(|result| result.refusal == 0);
+                records.extend(results.iter().map(|it| result_record(request.change(), it)));
+            }
+            Err(ClientError::Unknown { reason, .. }) => {
+                records.extend(batch.iter().map(|id| unresolved_record(id, "unknown")));
+                lost_reply = Some(reason);
+            }
             Err(error) => {
-                failure = Some(error);
-                break;
+                // If the first call fails, the error says it all.
+                if !records.is_empty() {
+                    let rest = &ids[records.len()..];
+                    records.extend(rest.iter().map(|id| unresolved_record(id, "not changed")));
+                }
+                return (records, Err(Error::queue(&request.queue)(error)));
             }
         }
     }
 
-    if failure.is_none() || !results.is_empty() {
-        let records = results.iter().map(|result| result_record(request.change(), result));
-        output.list(&records.collect::<Vec<_>>());
-    }
-    match failure {
-        Some(error) => Err(Error::queue(&request.queue)(error)),
-        None => Ok(results.iter().all(|result| result.refusal == 0)),
-    }
+    let Some(reason) = lost_reply else { return (records, Ok(are_all_changed)) };
+    let error = Error::Other(format!(
+        "the messages that are listed as unknown may have been changed: {reason}. Repeat the \
+         command with their ids; those that have left the queue are then refused"
+    ));
+    (records, Err(error))
+}
+
+/// The record of a message for which the server has given no result.
+fn unresolved_record(id: &str, text: &str) -> Record {
+    Record::default()
+        .with("id", id)
+        .with("result", text)
+        .with("refusal", json!(null))
+        .wide()
+        .with("moved_to", "")
+        .wide()
 }
 
 fn result_record(change: MessageChange, result: &MessageResult) -> Record {
@@ -311,6 +344,8 @@ fn event_record(event: &MessageEvent) -> Record {
 
 #[cfg(test)]
 mod tests {
+    use tercet_proto::queue::v1::RequestId;
+
     use super::*;
 
     #[test]
@@ -325,6 +360,35 @@ mod tests {
             let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
             let ids = read_ids(&arguments, input.as_bytes()).ok().map(|ids| ids.join(" "));
             assert_eq!(ids.as_deref(), expected, "{arguments:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn every_id_is_listed_whatever_becomes_of_its_batch() {
+        let unknown =
+            || ClientError::Unknown { request: RequestId::default(), reason: String::new() };
+        let not_applied = || ClientError::NotApplied { reason: String::new() };
+        let ids: Vec<String> = (0..3 * MAX_MESSAGES_PER_CALL).map(|id| id.to_string()).collect();
+
+        // The second batch fails.
+        let cases: [(fn() -> ClientError, _); 2] = [
+            (unknown, ["visible", "unknown", "visible"]),
+            (not_applied, ["visible", "not changed", "not changed"]),
+        ];
+        for (failure, expected) in cases {
+            let change_batch = async |batch: &[String]| {
+                if batch[0] == ids[MAX_MESSAGES_PER_CALL] {
+                    return Err(failure());
+                }
+                Ok(vec![MessageResult::default(); batch.len()])
+            };
+
+            let request = ChangeMessagesRequest::default();
+            let (records, result) = change_messages(&request, &ids, change_batch).await;
+            assert!(result.is_err() && records.len() == ids.len(), "{result:?}");
+
+            let batches = records.chunks(MAX_MESSAGES_PER_CALL);
+            assert_eq!(batches.map(|batch| batch[0].text("result")).collect::<Vec<_>>(), expected);
         }
     }
 
