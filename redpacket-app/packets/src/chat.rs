@@ -212,7 +212,7 @@ fn get_owned(context: &CommandContext<'_>, id: ChatId, owner: UserId) -> Result<
     Ok(chat)
 }
 
-fn is_member(context: &CommandContext<'_>, chat: ChatId, user: UserId) -> bool {
+pub(crate) fn is_member(context: &CommandContext<'_>, chat: ChatId, user: UserId) -> bool {
     context.rows.get(&rows::member(chat, user)).is_some()
 }
 

@@ -7,12 +7,14 @@
 //! So the shard keeps the ids of each user's latest changes. They take one row for each user, which
 //! stays as long as the user does.
 
-use redpacket_types::UserId;
+use redpacket_types::{ChatId, UserId};
 use tercet_machine::{Layout as _, Tagged};
 
+use crate::command::Reply;
 use crate::limits::MAX_CHAT_CHANGE_IDS;
 use crate::machine::CommandContext;
-use crate::rows;
+use crate::refusal::Refusal;
+use crate::{chat, rows};
 
 /// The id of one change of a chat. All attempts of that change have the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,30 +24,52 @@ tercet_machine::newtype!(ChatChangeId(u128));
 
 /// The latest changes that one user has made to the chats of this shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
-struct ChatChanges {
+struct LatestChanges {
     /// The oldest comes first.
     #[bilrost(1)]
     ids: Vec<ChatChangeId>,
 }
 
-impl Tagged for ChatChanges {}
+impl Tagged for LatestChanges {}
 
-/// Whether `caller` has made this change before.
-pub(crate) fn is_applied(context: &CommandContext<'_>, caller: UserId, id: ChatChangeId) -> bool {
-    get(context, caller).ids.contains(&id)
+/// A change of a chat that has an id.
+#[derive(Clone, Copy)]
+pub(crate) struct ChatChange {
+    pub(crate) chat: ChatId,
+    pub(crate) caller: UserId,
+    pub(crate) id: ChatChangeId,
+    /// Whether the caller leaves the chat.
+    pub(crate) is_departure: bool,
 }
 
-/// Records a change, and forgets the oldest if there are too many.
-pub(crate) fn record(context: &mut CommandContext<'_>, caller: UserId, id: ChatChangeId) {
-    let mut changes = get(context, caller);
-    if changes.ids.len() >= MAX_CHAT_CHANGE_IDS {
-        changes.ids.remove(0);
+impl ChatChange {
+    /// Whether the caller has made this change before.
+    pub(crate) fn is_applied(self, context: &CommandContext<'_>) -> bool {
+        self.latest(context).ids.contains(&self.id)
     }
 
-    changes.ids.push(id);
-    context.rows.put(rows::chat_changes(caller), changes.to_bytes());
-}
+    /// A server shows the chat after each change but a departure. It cannot do that for a caller
+    /// who has left since, who needs a final reply all the same. Refuses: `NotMember`.
+    pub(crate) fn reply_to_repeat(self, context: &CommandContext<'_>) -> Result<Reply, Refusal> {
+        if self.is_departure || chat::is_member(context, self.chat, self.caller) {
+            Ok(Reply::Done)
+        } else {
+            Err(Refusal::NotMember)
+        }
+    }
 
-fn get(context: &CommandContext<'_>, caller: UserId) -> ChatChanges {
-    rows::get(context.rows, &rows::chat_changes(caller)).unwrap_or_default()
+    /// Records the change, and forgets the caller's oldest if there are too many.
+    pub(crate) fn record(self, context: &mut CommandContext<'_>) {
+        let mut latest = self.latest(context);
+        if latest.ids.len() >= MAX_CHAT_CHANGE_IDS {
+            latest.ids.remove(0);
+        }
+
+        latest.ids.push(self.id);
+        context.rows.put(rows::chat_changes(self.caller), latest.to_bytes());
+    }
+
+    fn latest(self, context: &CommandContext<'_>) -> LatestChanges {
+        rows::get(context.rows, &rows::chat_changes(self.caller)).unwrap_or_default()
+    }
 }

@@ -6,12 +6,13 @@
 //! - Each `MarkQueued` postpones the next retry of its credit.
 //! - A `PutLogin` is refused once the login has been replaced again.
 //! - A command for a packet is refused once the packet has been dropped.
-//! - A change of a chat is applied again if its [`ChatChangeId`] is missing or forgotten.
+//! - A change of a chat is applied again if its [`ChatChangeId`] is missing or forgotten. Otherwise
+//!   it is refused with `NotMember` if its caller has left the chat since.
 
 use redpacket_types::{AccountId, ChatId, Fen, OrderId, PacketId, UserId};
 use tercet_machine::{Key, Tagged, TimestampMs};
 
-use crate::chat_changes::ChatChangeId;
+use crate::chat_changes::{ChatChange, ChatChangeId};
 use crate::claim::{Credit, Refund};
 use crate::login::Login;
 use crate::packet::{Audience, PacketPassphraseHash, PacketTerms, PacketType};
@@ -269,14 +270,18 @@ tercet_machine::tagged_enum!(Command::MarkRefunded { packet });
 impl Tagged for Command {}
 
 impl Command {
-    /// The caller and the id, if the command changes a chat and has an id.
-    pub(crate) fn chat_change(&self) -> Option<(UserId, ChatChangeId)> {
+    /// Describes the command, if it changes a chat and has an id.
+    pub(crate) fn chat_change(&self) -> Option<ChatChange> {
         match *self {
-            Self::CreateChat { owner: caller, id, .. }
-            | Self::JoinChat { user: caller, id, .. }
-            | Self::LeaveChat { user: caller, id, .. }
-            | Self::RemoveFromChat { owner: caller, id, .. }
-            | Self::ReplaceInvitation { owner: caller, id, .. } => Some((caller, id?)),
+            Self::CreateChat { chat, owner: caller, id, .. }
+            | Self::JoinChat { chat, user: caller, id, .. }
+            | Self::RemoveFromChat { chat, owner: caller, id, .. }
+            | Self::ReplaceInvitation { chat, owner: caller, id } => {
+                Some(ChatChange { chat, caller, id: id?, is_departure: false })
+            }
+            Self::LeaveChat { chat, user: caller, id, .. } => {
+                Some(ChatChange { chat, caller, id: id?, is_departure: true })
+            }
             _ => None,
         }
     }
@@ -287,8 +292,8 @@ impl Command {
             return;
         }
 
-        if let Some((caller, _)) = self.chat_change() {
-            keys.push(rows::chat_changes(caller));
+        if let Some(ChatChange { chat, caller, .. }) = self.chat_change() {
+            keys.extend([rows::chat_changes(caller), rows::member(chat, caller)]);
         }
 
         match self {

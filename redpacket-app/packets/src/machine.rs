@@ -12,9 +12,7 @@ use crate::command::{Command, Reply};
 use crate::counts::PacketCounts;
 use crate::notice::Notice;
 use crate::refusal::Refusal;
-use crate::{
-    chat, chat_changes, claim, create, expiry, login, open, recovery, retention, rows, user,
-};
+use crate::{chat, claim, create, expiry, login, open, recovery, retention, rows, user};
 
 /// One shard of red packets. Only the counts are in memory; packets, users and claims are rows.
 #[derive(Debug, PartialEq, Eq)]
@@ -107,13 +105,13 @@ impl Machine for PacketsMachine {
 fn apply(context: &mut CommandContext<'_>, command: Command) -> Result<Reply, Refusal> {
     command.check_sizes()?;
 
-    let Some((caller, id)) = command.chat_change() else { return execute(context, command) };
-    if chat_changes::is_applied(context, caller, id) {
-        return Ok(Reply::Done);
+    let Some(change) = command.chat_change() else { return execute(context, command) };
+    if change.is_applied(context) {
+        return change.reply_to_repeat(context);
     }
 
     let reply = execute(context, command)?;
-    chat_changes::record(context, caller, id);
+    change.record(context);
     Ok(reply)
 }
 

@@ -37,7 +37,7 @@ tercet_machine::refusals! {
     UserUnknown = 14, "no such user";
     /// The chat does not exist.
     ChatUnknown = 15, "no such chat";
-    /// The sender or a named recipient is not in the chat.
+    /// The caller or a named recipient is not in the chat.
     NotMember = 16, "not a member of the chat";
     /// The chat has the maximum number of members.
     ChatFull = 17, "the chat is full";

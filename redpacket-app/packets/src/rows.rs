@@ -12,7 +12,7 @@
 //!  14 order         OrderPacket      40 sender created packet     packets sent by a user
 //!  15 user          Login            41 user claimed packet       shares received by a user
 //!  16 chat          copy of a Chat   42 recipient created packet  direct packets for a user
-//!  17 user          ChatChanges      43 chat created packet       packets in a chat
+//!  17 user          LatestChanges    43 chat created packet       packets in a chat
 //!  20 packet        Packet           44 user year packet          luckiest user of a packet
 //!  21 packet        PacketProgress   44 user year                 u64: packets without such a row
 //!  22 packet user   Claim            50                           PacketCounts

@@ -196,7 +196,7 @@ fn a_late_copy_of_a_request_undoes_no_later_change() {
 
     // An id that is used for two different changes makes neither a repeat.
     assert_eq!([join(2).status_and_code(), leave(2, 2)], [OK; 2]);
-    join(2);
+    assert_eq!(join(2).status_and_code(), NOT_MEMBER);
     assert!(!is_member(2));
 
     assert_eq!([join(3).status_and_code(), leave(2, 2)], [OK; 2]);
@@ -206,6 +206,6 @@ fn a_late_copy_of_a_request_undoes_no_later_change() {
     assert_eq!(replace(), replace());
 
     assert_eq!([leave(2, 5), leave(1, 6)], [OK; 2]);
-    create();
+    assert_eq!(create().status_and_code(), NOT_MEMBER);
     assert!(!is_member(1));
 }

@@ -151,7 +151,9 @@ fn a_late_copy_of_a_change_undoes_no_later_change() {
 
         let expected = chat(&shard);
         for copy in &changes[..=position] {
-            assert_eq!(shard.run(copy), Reply::Done, "{copy:?}");
+            let has_left = matches!(copy, Command::JoinChat { .. }) && expected.members == 3;
+            let reply = if has_left { Reply::Refused(Refusal::NotMember) } else { Reply::Done };
+            assert_eq!(shard.run(copy), reply, "{copy:?} after {change:?}");
             assert_eq!(chat(&shard), expected, "{copy:?} after {change:?}");
         }
     }

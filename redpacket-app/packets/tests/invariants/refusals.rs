@@ -200,8 +200,8 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
 #[test]
 fn every_refusal_has_a_cause_and_changes_nothing() {
     let mut shard = shard();
-    // `ChatFull` needs a large chat, so it has a test of its own. So have `CreationTooLate` and
-    // `TooLarge`. Only servers refuse with `NotMember` and `UsernameTaken`.
+    // `ChatFull` needs a large chat, so it has a test of its own. So have `CreationTooLate`,
+    // `TooLarge` and `NotMember`. Only servers refuse with `UsernameTaken`.
     let mut covered = vec![
         Refusal::ChatFull,
         Refusal::CreationTooLate,
