@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::errors::ShardError;
 use super::handle::RaftGroup;
-use super::membership::check_caught_up;
+use super::membership::check_successor;
 use super::peer_queries::hello_members;
 use super::status::{MemberStatus, ShardControl as _};
 use crate::net::{ConnectionClass, Request, SnapshotRecipient, send_snapshot};
@@ -109,9 +109,8 @@ async fn transfer_halted_leadership<M: Machine>(shard: &RaftGroup<M>, halted: &H
         // latent damage can still lead.
         let has_same_fault = is_damaged && hello.is_damaged && hello.is_unfit_to_lead;
         let can_apply = hello.applied >= index.0 || hello.max_feature_level > max_feature_level;
-        // A transfer to a member with a worse disk is refused, and would be tried for ever.
-        let has_worse_disk = shard.0.health.of_peer(*node) > shard.0.health.own();
-        can_apply && !has_same_fault && !has_worse_disk && check_caught_up(shard, *node).is_ok()
+        // A transfer that is refused would be tried for ever.
+        can_apply && !has_same_fault && check_successor(shard, *node).is_ok()
     });
 
     // A member that is unfit or drained comes last. It may have the only intact copy.

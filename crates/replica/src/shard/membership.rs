@@ -21,6 +21,7 @@ use openraft::{ChangeMembers, Instant as _, RaftMetrics, ServerState};
 use tercet_machine::{FeatureLevel, Machine, ShardId};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::errors::ShardError;
 use super::handle::RaftGroup;
 use super::peer_queries::{hello_at, membership_at};
 use crate::limits::{MAX_MEMBERS, MAX_NODE_ADDRESS_BYTES, MIN_REPLICAS};
@@ -493,10 +494,7 @@ pub(super) async fn best_successor<M: Machine>(shard: &RaftGroup<M>) -> Option<u
     // not wait for a willing member that cannot take over yet.
     let is_unusable = shard.0.leadership.is_unusable();
     if is_unusable {
-        successors.retain(|node| {
-            shard.0.health.of_peer(*node) <= shard.0.health.own()
-                && check_caught_up(shard, *node).is_ok()
-        });
+        successors.retain(|node| check_successor(shard, *node).is_ok());
     }
 
     let mut drained = None;
@@ -515,6 +513,18 @@ pub(super) async fn best_successor<M: Machine>(shard: &RaftGroup<M>) -> Option<u
         }
     }
     drained
+}
+
+/// Fails unless the leadership may be transferred to `node` now: its disk is no worse than this
+/// node's, and it has caught up. The shard takes no writes until the new leader has all entries.
+pub(super) fn check_successor<M: Machine>(
+    shard: &RaftGroup<M>,
+    node: u64,
+) -> Result<(), ShardError> {
+    if shard.0.health.of_peer(node) > shard.0.health.own() {
+        return Err(ShardError::SickDisk(node));
+    }
+    Ok(check_caught_up(shard, node)?)
 }
 
 /// Fails unless this node leads, and `node` is a live voter that has caught up and has a working

@@ -384,12 +384,8 @@ impl<M: Machine> ShardControl for RaftGroup<M> {
             if !status.voters.contains(&to) {
                 return Err(ShardError::NotVoter(to));
             }
-            if self.0.health.of_peer(to) > self.0.health.own() {
-                return Err(ShardError::SickDisk(to));
-            }
-            // The shard takes no writes until the new leader has all entries.
             if to != self.0.node {
-                membership::check_caught_up(self, to)?;
+                membership::check_successor(self, to)?;
             }
 
             self.0.raft.trigger().transfer_leader(to).await.map_err(ShardError::from)
