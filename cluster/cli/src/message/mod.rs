@@ -210,11 +210,17 @@ async fn change_messages(
     }
 
     let Some(reason) = lost_reply else { return (records, Ok(are_all_changed)) };
-    let error = Error::Other(format!(
+    let mut text = format!(
         "the messages that are listed as unknown may have been changed: {reason}. Repeat the \
          command with their ids; those that have left the queue are then refused"
-    ));
-    (records, Err(error))
+    );
+    if request.change() == MessageChange::Retry {
+        text.push_str(
+            ". If a consumer of this queue has received one since, the repeat ends the lease; \
+             check with: tercet message show QUEUE ID",
+        );
+    }
+    (records, Err(Error::Other(text)))
 }
 
 /// The record of a message for which the server has given no result.
@@ -389,6 +395,22 @@ mod tests {
 
             let batches = records.chunks(MAX_MESSAGES_PER_CALL);
             assert_eq!(batches.map(|batch| batch[0].text("result")).collect::<Vec<_>>(), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_retry_warns_of_its_repeat() {
+        let lose_reply = async |_: &[String]| {
+            Err(ClientError::Unknown { request: RequestId::default(), reason: String::new() })
+        };
+
+        for (change, warns) in [(MessageChange::Retry, true), (MessageChange::Move, false)] {
+            let request =
+                ChangeMessagesRequest { change: change.into(), ..ChangeMessagesRequest::default() };
+            let (_, result) = change_messages(&request, &["1".to_owned()], lose_reply).await;
+
+            let advice = result.expect_err("the outcome is unknown").to_string();
+            assert_eq!(advice.contains("ends the lease"), warns, "{advice}");
         }
     }
 

@@ -114,9 +114,7 @@ pub(in crate::service) async fn change_messages_in(
     };
 
     let Ok(changed) = timeout(CHANGE_TIMEOUT, change_all).await else {
-        return Err(ServiceError::unknown(
-            "not all messages were changed in time; repeat the call",
-        ));
+        return Err(ServiceError::unknown("not all messages were changed in time"));
     };
     changed?;
     Ok(ChangeMessagesReply { results })
