@@ -17,11 +17,6 @@ pub(crate) const DEV_GRPC_PORT: u16 = 7101;
 /// How long a command with a current context looks for a test server at that port.
 pub(crate) const DEV_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Lowest port of local clusters.
-pub(crate) const MIN_PORT: u16 = 10_000;
-/// Highest port, if the system does not report its ephemeral port range.
-pub(crate) const MAX_PORT: u16 = 32_000;
-
 /// Maximum time until a cluster or a node is ready.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two polls.
@@ -100,8 +95,6 @@ pub(crate) const PLAN_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 pub(crate) const SECRETS_CHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// It renews a certificate that ends within this time, long before the nodes warn of it.
 pub(crate) const RENEW_CERTIFICATES_WITHIN: Duration = Duration::from_secs(120 * 24 * 3600);
-
-const _: () = assert!(MIN_PORT < MAX_PORT);
 
 /// The fewest hosts of a new installation. Fewer survive no failure.
 pub(crate) const MIN_HOSTS: usize = 3;

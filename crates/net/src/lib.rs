@@ -7,6 +7,7 @@
 //!  BodyReader, RequestMessages, charge_response: charge requests and unread responses to a budget
 //!  Admission: sheds calls that would wait for too long
 //!  Shutdown: the order in which a server ends its connections
+//!  reserve_ports: free ports for the servers of a local cluster
 //! ```
 
 mod acceptor;
@@ -23,6 +24,7 @@ mod identity;
 mod incoming;
 mod limits;
 mod listeners;
+mod local_ports;
 mod peer_body;
 mod peer_stream;
 mod proxies;
@@ -47,6 +49,7 @@ pub use identity::TlsIdentity;
 pub use incoming::{Incoming, listen};
 pub use limits::{MIN_COUNTED_RESPONSE_BYTES, SMALL_BODY_BYTES};
 pub use listeners::{Listener, ListenerError, ListenerFlags, check_listeners, is_loopback};
+pub use local_ports::reserve_ports;
 pub use peer_body::{PeerBody, PeerBodyLimits, SlowProgress};
 pub use peer_stream::{PeerInfo, PeerStream};
 pub use proxies::{NetworkSyntaxError, ProxyNetwork, TrustedProxies};

@@ -4,6 +4,14 @@ use std::time::Duration;
 
 /// Length of the system's accept queue. Linux shortens it to `net.core.somaxconn`.
 pub(crate) const LISTEN_BACKLOG: u32 = 32_768;
+/// The lowest port that is chosen for a local server.
+pub(crate) const MIN_LOCAL_PORT: u16 = 10_000;
+/// The system's ephemeral port range is ignored if it leaves fewer ports to choose from.
+pub(crate) const MIN_PORTS_TO_CHOOSE_FROM: u16 = 1000;
+/// The start of that range, if the system does not report it.
+pub(crate) const DEFAULT_FIRST_EPHEMERAL_PORT: u16 = 32_000;
+/// Length of the accept queue of a port, in the moment in which it is reserved.
+pub(crate) const RESERVATION_BACKLOG: i32 = 128;
 /// macOS has no hard limit of open files, but may refuse a soft limit above this, its `OPEN_MAX`.
 pub(crate) const OPEN_FILES_WITHOUT_HARD_LIMIT: u64 = 10_240;
 /// A server logs a warning if its limit of open files allows fewer connections.
