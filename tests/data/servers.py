@@ -3,14 +3,16 @@
 import hashlib
 import hmac
 import json
-import random
-import socket
 import subprocess
+import sys
 import time
 import urllib.error
 import urllib.parse
 import urllib.request
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parent.parent))
+from ports import reserve_ports  # noqa: E402
 
 TIMEOUT_S = 15
 # The kept data depends on these keys. They protect nothing else.
@@ -48,21 +50,6 @@ def retry(check):
         time.sleep(0.05)
 
 
-def free_ports(count):
-    """Ports below the ephemeral range, so that no outgoing connection takes them meanwhile."""
-    ports = []
-    for port in range(random.randrange(10_000, 30_000), 32_000):
-        with socket.socket() as probe:
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        ports.append(port)
-        if len(ports) == count:
-            return ports
-    raise Failure("no free ports")
-
-
 def request(url, body=None, headers=None):
     try:
         with HTTP.open(urllib.request.Request(url, body, headers or {}), timeout=TIMEOUT_S) as reply:
@@ -79,7 +66,7 @@ class Servers:
     def __init__(self, programs, folder, start_s, restore=None):
         self.programs, self.folder, self.restore, self.processes = programs, folder, restore, []
         self.offset_s = round(start_s - time.time())
-        self.ports = free_ports(4)
+        self.ports = reserve_ports(4)
         grpc, self.queue_http, app_grpc, self.app_http = (f"127.0.0.1:{n}" for n in self.ports)
         self.nodes = {
             "queue": [{"node": "1", "pid": 0, "grpc": grpc, "http": self.queue_http}],

@@ -6,13 +6,15 @@ a proxy at 127.0.0.2. TERCET_PROGRAM is the path of `tercet`. The caller ends th
 
 import json
 import os
-import random
 import re
-import socket
 import subprocess
+import sys
 import time
 import tomllib
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parent.parent))
+from ports import reserve_ports  # noqa: E402
 
 TERCET = os.environ["TERCET_PROGRAM"]
 NODES = json.loads(Path("cluster.json").read_text())["queue"]
@@ -24,14 +26,7 @@ def tercet(*arguments):
 
 
 def free_port():
-    """A port below those that the kernel hands out."""
-    while True:
-        port = random.randrange(10_000, 20_000)
-        try:
-            socket.create_server(("127.0.0.1", port)).close()
-            return port
-        except OSError:
-            continue
+    return reserve_ports(1)[0]
 
 
 class Program:

@@ -20,16 +20,17 @@ the page to that test, which may name it here. docs/reference is generated from 
 
 import contextlib
 import os
-import random
 import re
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parent.parent))
+from ports import reserve_ports  # noqa: E402
 
 ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_S = 60
@@ -87,14 +88,8 @@ def pattern_of(line):
 
 
 def free_ports():
-    """Maps PORTS to consecutive free ports, below those that the kernel hands out."""
-    while True:
-        first = random.randrange(10_000, 20_000)
-        ports = {port: first + offset for offset, port in enumerate(PORTS)}
-        with contextlib.suppress(OSError):
-            for port in ports.values():
-                socket.create_server(("127.0.0.1", port)).close()
-            return ports
+    """Maps PORTS to consecutive free ports."""
+    return dict(zip(PORTS, reserve_ports(len(PORTS))))
 
 
 class Reader:

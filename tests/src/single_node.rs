@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -20,10 +20,6 @@ use crate::local::{binary, temp_dir};
 
 /// The timeout of each wait. It is generous, because the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The lowest port that [`free_ports`] tries.
-const MIN_PORT: u16 = 10_000;
-/// The start of the ephemeral port range, if `/proc` does not show it.
-const DEFAULT_EPHEMERAL_PORT_START: u16 = 32_000;
 /// Id and secret of the operator's key pair on a node started with [`SingleNode::with_keys`].
 pub const OPERATOR: (&str, &str) = ("AKIDoperator", "operator-test-secret");
 
@@ -281,17 +277,9 @@ pub fn resident_bytes(pid: u32) -> u64 {
     line.parse::<u64>().expect("parse VmRSS") * 1024
 }
 
-/// Free ports below the ephemeral range. An ephemeral port could be taken by any outgoing
-/// connection on this machine before the node binds it.
+/// Free ports that no other test gets.
 #[must_use]
 pub fn free_ports() -> [u16; 3] {
-    let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
-    let ephemeral_start =
-        range.split_whitespace().next().and_then(|start| start.parse::<u16>().ok());
-    let first_port = rand::random_range(
-        MIN_PORT..ephemeral_start.unwrap_or(DEFAULT_EPHEMERAL_PORT_START).max(MIN_PORT + 1),
-    );
-    let mut free =
-        (first_port..u16::MAX).filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
-    [(); 3].map(|()| free.next().expect("a free port"))
+    let ports = tercet_net::reserve_ports(3).expect("loopback has free ports");
+    ports.try_into().expect("three ports")
 }

@@ -39,11 +39,9 @@ impl Drop for Node {
     }
 }
 
-/// A free port below Linux's ephemeral range. An outgoing connection could take an ephemeral port
-/// before the node listens on it.
+/// A free port that no other test gets.
 fn free_port() -> u16 {
-    let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    (rand::random_range(10_000..32_000)..u16::MAX).find(is_free).expect("loopback has a free port")
+    tercet_net::reserve_ports(1).expect("loopback has a free port")[0]
 }
 
 impl Node {

@@ -1,7 +1,7 @@
 //! SeaweedFS on loopback, which stands for S3.
 
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -44,8 +44,7 @@ impl ObjectStore {
         let identity = json!({"name": "drill", "credentials": credentials, "actions": ["Admin", "Read", "Write", "List"]});
         let identities = json!({"identities": [identity]}).to_string();
         std::fs::write(folder.path().join("s3.json"), identities).expect("write the identities");
-        let listeners = PORT_FLAGS.map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-        let ports = listeners.map(|listener| listener.local_addr().expect("its address").port());
+        let ports = tercet_net::reserve_ports(PORT_FLAGS.len()).expect("loopback has free ports");
         let mut shell = Command::new("sh");
         // The place of these sockets has no flag.
         let sockets: Vec<String> =
@@ -66,7 +65,7 @@ impl ObjectStore {
         shell.args(["-master.volumeSizeLimitMB=100", "-volume.max=20", "-volume.minFreeSpace=0"]);
         shell.args(["-s3", "-s3.config=s3.json", "-s3.port.iceberg=0"]);
         shell.args(["-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"]);
-        shell.args(PORT_FLAGS.iter().zip(ports).map(|(flag, port)| format!("-{flag}={port}")));
+        shell.args(PORT_FLAGS.iter().zip(&ports).map(|(flag, port)| format!("-{flag}={port}")));
         shell
             .current_dir(folder.path())
             .env("AWS_EC2_METADATA_DISABLED", "true")

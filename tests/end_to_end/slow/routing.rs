@@ -5,6 +5,7 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use tercet_tests::local::{LocalCluster, temp_dir};
+use tercet_tests::single_node::free_ports;
 use tercet_tests::skipped::report_skip;
 use tercet_wait::Wait;
 
@@ -63,8 +64,7 @@ async fn the_load_balancer_sends_each_phone_to_its_own_set() {
     }
     let cluster = LocalCluster::empty();
     cluster.run_ok(&["dev", "up", "--app", "--nodes", "1", "--app-nodes", "6"]);
-    let address = std::net::TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr());
-    let address = address.expect("a free port").to_string();
+    let address = format!("127.0.0.1:{}", free_ports()[0]);
     let folder = temp_dir();
     let file = folder.path().join("haproxy.cfg");
     std::fs::write(&file, configuration(&address, &cluster)).expect("write the configuration");
