@@ -178,6 +178,7 @@ const server = createServer(async (request, response) => {
 await once(server.listen(Number(port), "127.0.0.1"), "listening");
 const address = `http://127.0.0.1:${/** @type {any} */ (server.address()).port}`;
 keys = await call("POST", "register", {
+  id: randomBytes(16).toString("hex"),
   name: "Tea shop",
   return_url: `${address}/order`,
   webhook_url: `${address}/webhook`,

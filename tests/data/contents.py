@@ -152,7 +152,7 @@ class Part:
         post("open", {"user": self.bob, "packet": self.known["packet"]})
         post("pay-password", {**ann, "password": PAY_PASSWORD})
         post("withdraw", {**ann, "id": self.transfer, "amount_fen": 1_000, "password": PAY_PASSWORD})
-        self.known["merchant_key"] = self.call_merchant("register", name="Tea house")["key"]
+        self.known["merchant_key"] = self.call_merchant("register", name="Tea house", renew_keys=True)["key"]
         self.pay("paid", 500)
         self.call_merchant("refund", number="paid", refund="part", amount_fen=100)
         self.call_merchant("orders", number="open", amount_fen=70, subject="tea")

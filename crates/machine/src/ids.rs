@@ -32,7 +32,7 @@ impl TimestampMs {
 ///
 /// Until the first release is tagged, raise it with each change of a format or of what `apply`
 /// does; see `tests/data/README.md`. After that it stays, and formats grow by [`FeatureLevel`]s.
-pub const FORMAT_VERSION: u8 = 17;
+pub const FORMAT_VERSION: u8 = 18;
 
 /// The first file that a node writes into its data directory.
 pub const IDENTITY_FILE: &str = "IDENTITY";

@@ -128,7 +128,8 @@ impl Operation {
             Self::CreditShare(body) => Some(IdempotencyKey::Credit(body.share)),
             Self::RefundPacket(body) => Some(IdempotencyKey::Refund(body.packet)),
             Self::RestrictAccount(RestrictAccount { id: Some(id), .. })
-            | Self::SetSpendingLimit(SetSpendingLimit { id: Some(id), .. }) => {
+            | Self::SetSpendingLimit(SetSpendingLimit { id: Some(id), .. })
+            | Self::SetMerchant(SetMerchant { id: Some(id), .. }) => {
                 Some(IdempotencyKey::Client(*id))
             }
             Self::OpenAccount(_)
@@ -603,7 +604,7 @@ pub struct RetrySuspenseItem {
 
 /// Changes the [`crate::Merchant`] row of an account. A field that is `None` keeps its value.
 ///
-/// Refuses: `DetailsTooLarge`, `AccountUnknown`, `AccountClosed`, `NotMerchant`.
+/// Refuses: `DetailsTooLarge`, `IdReused`, `AccountUnknown`, `AccountClosed`, `NotMerchant`.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct SetMerchant {
     /// The account.
@@ -618,6 +619,12 @@ pub struct SetMerchant {
     /// See [`crate::Merchant::webhook_url`].
     #[bilrost(4)]
     pub webhook_url: Option<String>,
+    /// Whether to increase [`crate::Merchant::key_generation`].
+    #[bilrost(5)]
+    pub renew_keys: bool,
+    /// As [`RestrictAccount::id`].
+    #[bilrost(6)]
+    pub id: Option<TransferId>,
 }
 
 /// Places an order of a merchant of this shard.

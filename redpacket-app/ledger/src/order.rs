@@ -51,6 +51,9 @@ pub struct Merchant {
     /// Where its webhooks go, or empty.
     #[bilrost(3)]
     pub webhook_url: String,
+    /// How many times its keys were renewed. The server derives the keys from this number.
+    #[bilrost(4)]
+    pub key_generation: u32,
 }
 
 impl Tagged for Merchant {}
@@ -182,11 +185,16 @@ impl Transaction<'_> {
         check_merchant(&self.unclosed_customer(set.merchant)?)?;
 
         let stored: Merchant = self.get(rows::merchant(set.merchant)).unwrap_or_default();
-        let row = Merchant {
+        let mut row = Merchant {
             name: set.name.clone().unwrap_or(stored.name),
             return_url: set.return_url.clone().unwrap_or(stored.return_url),
             webhook_url: set.webhook_url.clone().unwrap_or(stored.webhook_url),
+            key_generation: stored.key_generation,
         };
+        if set.renew_keys {
+            row.key_generation = row.key_generation.saturating_add(1);
+        }
+
         self.put(rows::merchant(set.merchant), row.to_bytes());
         Ok(Effect::Updated)
     }

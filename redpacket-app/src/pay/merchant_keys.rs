@@ -7,24 +7,20 @@
 //! ```
 //!
 //! Both are derived instead of stored, so a repeated registration returns the same values. The
-//! *generation* counts how often they were renewed. It is stored in the account's password row,
-//! which a merchant does not otherwise need. Renewing increases the generation and invalidates the
-//! former key. For a day the queue signs webhooks with the former secret too, so that a merchant
-//! can switch without losing a webhook.
+//! *generation* counts how often they were renewed. It is stored in the merchant's row. Renewing
+//! increases the generation and invalidates the former key. For a day the queue signs webhooks with
+//! the former secret too, so that a merchant can switch without losing a webhook.
 
 use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use bytes::Bytes;
-use redpacket_ledger::{AccountId, Effect, LedgerView, Operation, PasswordHash, SetPasswordHash};
+use bilrost::Message as _;
+use redpacket_ledger::{AccountId, LedgerView, Merchant, SetMerchant, TransferId};
 
-use crate::failure::{Failure, RequestError, unexpected};
+use crate::failure::{Failure, RequestError};
 use crate::keys::{ClusterKeys, HmacKey};
-use crate::limits::COMMAND_TIMEOUT;
-use crate::pay::payment_passwords::fingerprint;
-use crate::sets::SetShards;
-use crate::tenpay::ledger_writer::LedgerWriter;
+use crate::sets::LedgerShard;
 
 /// The number of times a merchant's keys were renewed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,79 +31,23 @@ impl KeyGeneration {
         self.0.to_be_bytes()
     }
 
-    /// Reads the generation from the merchant's row. Without a row the keys were never renewed.
-    fn of(row: Option<&PasswordHash>) -> Self {
-        let bytes = row.and_then(|PasswordHash(bytes)| <[u8; 4]>::try_from(bytes.as_ref()).ok());
-        Self(bytes.map_or(0, u32::from_be_bytes))
+    pub(crate) const fn of(merchant: &Merchant) -> Self {
+        Self(merchant.key_generation)
     }
 }
 
 /// Derives and verifies merchants' keys.
 #[derive(Clone)]
 pub(crate) struct MerchantKeys {
-    shards: Arc<SetShards>,
-    ledger_writer: LedgerWriter,
+    ledger: Arc<LedgerShard>,
     call_key: HmacKey,
     webhook_key: HmacKey,
 }
 
 impl MerchantKeys {
-    pub(crate) fn new(
-        shards: Arc<SetShards>,
-        ledger_writer: LedgerWriter,
-        keys: &ClusterKeys,
-    ) -> Self {
+    pub(crate) fn new(ledger: Arc<LedgerShard>, keys: &ClusterKeys) -> Self {
         let ClusterKeys { merchants, webhooks, .. } = keys.clone();
-        Self { shards, ledger_writer, call_key: merchants, webhook_key: webhooks }
-    }
-
-    /// The generation as this node has applied it.
-    pub(crate) fn local_generation(&self, merchant: AccountId) -> Result<KeyGeneration, Failure> {
-        let shard = &self.shards.ledger;
-        let row = shard.read_local(|state| LedgerView::over(state.rows).password_hash(merchant))?;
-        Ok(KeyGeneration::of(row.as_ref()))
-    }
-
-    async fn read_generation_row(
-        &self,
-        merchant: AccountId,
-    ) -> Result<Option<PasswordHash>, Failure> {
-        let shard = &self.shards.ledger;
-        let read =
-            shard.read_linearizable(|state| LedgerView::over(state.rows).password_hash(merchant));
-        read.await
-    }
-
-    /// Returns the current generation. If `renew` is true, it is increased first. Concurrent
-    /// renewals increase it only once.
-    pub(crate) async fn generation(
-        &self,
-        merchant: AccountId,
-        renew: bool,
-    ) -> Result<KeyGeneration, Failure> {
-        let row = self.read_generation_row(merchant).await?;
-        let current = KeyGeneration::of(row.as_ref());
-        if !renew {
-            return Ok(current);
-        }
-
-        let renewed = KeyGeneration(current.0.saturating_add(1));
-        let set = SetPasswordHash {
-            account: merchant,
-            previous: fingerprint(row.as_ref()),
-            hash: Bytes::copy_from_slice(&renewed.0.to_be_bytes()),
-        };
-        let operation = Operation::SetPasswordHash(set);
-
-        match self.ledger_writer.execute(operation, COMMAND_TIMEOUT).await {
-            Ok(Effect::Updated) => Ok(renewed),
-            Ok(other) => Err(unexpected(&other)),
-            // A concurrent request has renewed the keys first.
-            Err(failure) if failure == redpacket_ledger::Refusal::PasswordChanged.into() => {
-                Ok(KeyGeneration::of(self.read_generation_row(merchant).await?.as_ref()))
-            }
-            Err(failure) => Err(failure),
-        }
+        Self { ledger, call_key: merchants, webhook_key: webhooks }
     }
 
     /// The key for the merchant's calls.
@@ -133,6 +73,13 @@ impl MerchantKeys {
         STANDARD.encode(HmacKey::new(key).sign(&[id.as_bytes(), b".", body.as_bytes()]))
     }
 
+    /// An id for a renewal that has none. Attempts that overlap have read the same generation, so
+    /// they get the same id, and renew the keys once.
+    pub(crate) fn renewal_id(&self, change: &SetMerchant, current: KeyGeneration) -> TransferId {
+        let parts: [&[u8]; 3] = [b"renewal", &current.to_bytes(), &change.encode_to_vec()];
+        TransferId(self.webhook_key.derive_id(&parts))
+    }
+
     /// Checks that `key` authorizes calls for `merchant`. Refuses: `BadToken`. Errors:
     /// `NotApplied`.
     pub(crate) async fn check(
@@ -145,14 +92,10 @@ impl MerchantKeys {
             return Err(RequestError::BadToken.into());
         }
 
-        // If the key has a later generation than the local rows, this node has not applied the
-        // renewal yet, so read the generation linearizably.
-        let mut current = self.local_generation(merchant)?;
-        if current < generation {
-            current = KeyGeneration::of(self.read_generation_row(merchant).await?.as_ref());
-        }
-
-        if generation != current {
+        // The read is linearizable, so a node that lags does not accept a replaced key.
+        let read =
+            self.ledger.read_linearizable(|state| LedgerView::over(state.rows).merchant(merchant));
+        if generation != KeyGeneration::of(&read.await?) {
             return Err(RequestError::BadToken.into());
         }
         Ok(())
@@ -213,17 +156,5 @@ mod tests {
         for wrong in [forged_merchant.as_str(), forged_generation.as_str(), "", "AAAA", &key[1..]] {
             assert_eq!(decode_key(&ours.merchants, wrong), None, "{wrong:?}");
         }
-    }
-
-    #[test]
-    fn generation_is_stored_in_four_bytes() {
-        let row = |bytes: &'static [u8]| PasswordHash(Bytes::from_static(bytes));
-        assert_eq!(KeyGeneration::of(None), KeyGeneration(0));
-        assert_eq!(KeyGeneration::of(Some(&row(&[0, 0, 1, 0]))), KeyGeneration(256));
-        assert_eq!(
-            KeyGeneration::of(Some(&row(&[1; 97]))),
-            KeyGeneration(0),
-            "the hash of a user's password counts as generation 0"
-        );
     }
 }

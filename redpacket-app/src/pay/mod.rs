@@ -69,8 +69,7 @@ impl Pay {
         queues: &Queues,
         tenpay: &Arc<Tenpay>,
     ) -> Self {
-        let merchant_keys =
-            MerchantKeys::new(Arc::clone(shards), tenpay.ledger_writer.clone(), &node.keys);
+        let merchant_keys = MerchantKeys::new(Arc::clone(&shards.ledger), &node.keys);
 
         Self {
             shards: Arc::clone(shards),

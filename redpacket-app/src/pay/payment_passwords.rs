@@ -205,7 +205,7 @@ pub(crate) fn check_strength(password: &str) -> Result<(), RequestError> {
 
 /// The fingerprint of a stored hash, or zeros if there is none. The ledger replaces a hash only if
 /// this fingerprint still matches (compare and swap).
-pub(super) fn fingerprint(hash: Option<&PasswordHash>) -> Fingerprint {
+fn fingerprint(hash: Option<&PasswordHash>) -> Fingerprint {
     hash.map_or_else(Fingerprint::default, PasswordHash::fingerprint)
 }
 

@@ -136,7 +136,7 @@ impl WebhookPublisher {
     fn local_target(&self, merchant: AccountId) -> Result<WebhookTarget, Failure> {
         let stored =
             self.ledger.read_local(|state| LedgerView::over(state.rows).merchant(merchant))?;
-        let generation = self.keys.local_generation(merchant)?;
+        let generation = KeyGeneration::of(&stored);
         Ok(WebhookTarget { merchant, url: stored.webhook_url, generation })
     }
 

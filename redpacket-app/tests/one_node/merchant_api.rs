@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::codes::{
-    BAD_FIELD, BAD_FORM, BAD_TOKEN, DAY_INVALID, MERCHANT_NAME_INVALID, RETURN_URL_INVALID,
-    SUBJECT_TOO_LONG,
+    BAD_FIELD, BAD_FORM, BAD_ID, BAD_TOKEN, DAY_INVALID, ID_REUSED, MERCHANT_NAME_INVALID,
+    RETURN_URL_INVALID, SUBJECT_TOO_LONG, from_ledger,
 };
 use crate::http_api::hex_id;
 use crate::node::Node;
@@ -155,4 +155,25 @@ fn payer_sees_the_name_and_return_address_that_a_program_has_registered() {
         let shown = node.get(&format!("/api/pay?user={}&order={order}", hex_id(1)), None).body;
         assert_eq!(["merchant_name", "return_url"].map(|field| &shown["order"][field]), expected);
     }
+}
+
+#[test]
+fn a_late_copy_of_a_registration_undoes_no_later_one() {
+    let node = Node::start(&["--open-registration"]);
+    let merchant = hex_id(MERCHANT);
+    let register = |id: &str, name: &str| {
+        let form = json!({ "merchant": merchant, "id": id, "name": name, "renew_keys": true });
+        node.post("/api/merchant/register", &form, None)
+    };
+
+    let first = register(&hex_id(1), "Tea shop").body;
+    let second = register(&hex_id(2), "Tea house").body;
+    assert_ne!(first["key"], second["key"]);
+    assert_eq!(register(&hex_id(1), "Tea shop").body, second, "a repeat returns the current keys");
+    assert_eq!(register(&hex_id(2), "Tea room").status_and_code().1, from_ledger(ID_REUSED));
+    assert_eq!(register("2", "Tea room").status_and_code().1, BAD_ID);
+
+    let order = json!({ "merchant": merchant, "number": "A", "amount_fen": 1 });
+    let placed = node.post("/api/merchant/orders", &order, second["key"].as_str());
+    assert_eq!(placed.body["order"]["merchant_name"], "Tea house", "{placed:?}");
 }

@@ -164,12 +164,21 @@ impl<'a> Shop<'a> {
         renew_keys: bool,
     ) -> Result<Self, u16> {
         let request = RegisterMerchantRequest {
-            merchant: id(merchant),
-            name: "Tea shop".to_owned(),
-            return_url: None,
             webhook_url: webhook_url.map(str::to_owned),
             renew_keys,
+            ..RegisterMerchantRequest::default()
         };
+        Self::register_with(app, merchant, request).await
+    }
+
+    /// Fills in the merchant and its name.
+    async fn register_with(
+        app: &'a AppConnections,
+        merchant: u128,
+        settings: RegisterMerchantRequest,
+    ) -> Result<Self, u16> {
+        let name = "Tea shop".to_owned();
+        let request = RegisterMerchantRequest { merchant: id(merchant), name, ..settings };
         let reply = app.call(|node| {
             let request = request.clone();
             async move { MerchantsClient::new(node).register_merchant(request).await }
@@ -329,15 +338,22 @@ async fn check_webhook_settings(app: &AppConnections) {
     assert!([&former, &renewed].iter().all(|shop| shop.verified_event(&retry).is_some()));
 
     // Switching off drops the webhook that waits, so the next address gets only the next event.
-    for _ in 0..2 {
-        Shop::open(app, MERCHANT, "").await;
-    }
+    let switch_off = RegisterMerchantRequest {
+        webhook_url: Some(String::new()),
+        id: id(0x0ff0_0ff0),
+        ..RegisterMerchantRequest::default()
+    };
+    Shop::register_with(app, MERCHANT, switch_off.clone()).await.expect("switch off");
+    Shop::open(app, MERCHANT, "").await;
     let mut endpoint = WebhookReceiver::listen(500).await;
     let shop = Shop::open(app, MERCHANT, &endpoint.url).await;
     shop.place_order("next", 1, 1).await.expect("place the order");
     for _ in 0..3 {
         let event = shop.verified_event(&endpoint.next().await).expect("it is signed");
         assert_eq!(event["data"]["number"], "next");
+
+        // A late copy drops nothing, so the retries go on.
+        Shop::register_with(app, MERCHANT, switch_off.clone()).await.expect("a late copy");
     }
     Shop::open(app, MERCHANT, "").await;
 }

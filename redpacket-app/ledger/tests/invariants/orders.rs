@@ -10,6 +10,7 @@ use redpacket_ledger::{
     AccountId, Command, Currency, Effect, EntryKind, Fen, JournalNumber, LedgerRecord, Merchant,
     Money, ORDER_EVENTS, Operation, OperationResult, Order, OrderId, OrderPayment, OrderState,
     PAYMENT_CODE, PasswordHash, Refusal, ReplyBody, SetMerchant, SetPasswordHash, StatementQuery,
+    TransferId,
 };
 use tercet_machine::{Destination, Layout, Machine as _, OutboxStream, ShardId, TimestampMs};
 
@@ -597,6 +598,8 @@ fn a_merchant_keeps_the_fields_that_are_not_set() {
             name,
             return_url,
             webhook_url,
+            renew_keys: false,
+            id: None,
         })
     };
     let long = "x".repeat(513);
@@ -613,7 +616,30 @@ fn a_merchant_keeps_the_fields_that_are_not_set() {
         name: "Tea".to_owned(),
         return_url: "b".to_owned(),
         webhook_url: "w".to_owned(),
+        key_generation: 0,
     };
     assert_eq!(hex(&row), "0503546561050162050177", "the golden bytes");
     assert_eq!(shard.view().merchant(AccountId(SHOP)), Ok(row));
+}
+
+#[test]
+fn a_renewal_of_keys_with_an_id_is_applied_once() {
+    let mut shard = Shard::with_accounts(HERE);
+    for (id, generation) in [(Some(901), 1), (Some(902), 2), (Some(901), 2), (None, 3), (None, 4)] {
+        let renewal = SetMerchant {
+            merchant: AccountId(SHOP),
+            name: None,
+            return_url: None,
+            webhook_url: None,
+            renew_keys: true,
+            id: id.map(TransferId),
+        };
+        assert_eq!(shard.apply(Operation::SetMerchant(renewal)), Ok(Effect::Updated));
+
+        let row = shard.view().merchant(AccountId(SHOP)).expect("the row decodes");
+        assert_eq!(row.key_generation, generation, "after {id:?}");
+    }
+
+    let row = Merchant { key_generation: 4, ..Merchant::default() };
+    assert_eq!(hex(&row), "1004", "the golden bytes");
 }

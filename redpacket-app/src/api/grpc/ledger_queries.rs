@@ -194,7 +194,7 @@ fn read_transfer(
     }
 
     let state = match effect {
-        // The id of a restriction or a limit names no transfer.
+        // The id of a restriction, a limit or a registration names no transfer.
         None | Some(Effect::Updated) => TransferState::Absent,
         // The payer was debited even if the money went to the suspense account.
         Some(Effect::Booked(_) | Effect::InSuspense(_)) => TransferState::Booked,

@@ -104,11 +104,13 @@ async fn register(
     app: &App,
     request: RegisterMerchantRequest,
 ) -> Result<RegisterMerchantReply, Failure> {
-    let RegisterMerchantRequest { merchant, webhook_url, renew_keys, name, return_url } = request;
+    let RegisterMerchantRequest { merchant, webhook_url, renew_keys, name, return_url, id } =
+        request;
     let merchant = decode::account(&merchant)?;
+    let id = decode::optional_transfer_id(&id)?;
     let set = convert::home_of(app, merchant).await?;
 
-    let registration = Registration { name, return_url, webhook_url, renew_keys };
+    let registration = Registration { name, return_url, webhook_url, renew_keys, id };
     let secrets = merchant_registration::register(&set.pay, merchant, &registration).await?;
     Ok(RegisterMerchantReply { key: secrets.key, webhook_secret: secrets.webhook_secret })
 }

@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::http::header;
 use axum::response::IntoResponse as _;
 use futures::{Stream, StreamExt as _};
-use redpacket_ledger::{AccountId, JournalNumber, Money, OrderId};
+use redpacket_ledger::{AccountId, JournalNumber, Money, OrderId, TransferId};
 use redpacket_packets::SetId;
 use redpacket_packets::limits::MAX_PAGE_ITEMS;
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,7 @@ struct RegistrationFields {
     return_url: Option<String>,
     webhook_url: Option<String>,
     renew_keys: bool,
+    id: String,
 }
 
 /// The query or body of any other call. Each call uses some of the fields.
@@ -89,12 +90,14 @@ async fn authorize(call: &HttpCall, merchant: &str) -> Result<(AccountId, Arc<Se
 }
 
 pub(super) async fn register(call: HttpCall) -> JsonReply {
-    let RegistrationFields { merchant, name, return_url, webhook_url, renew_keys } = call.body()?;
+    let RegistrationFields { merchant, name, return_url, webhook_url, renew_keys, id } =
+        call.body()?;
     call.app.access.sessions.check_program(call.token())?;
     let merchant = AccountId(decode::id(&merchant)?);
+    let id = decode::optional_id(&id)?.map(TransferId);
     let set = call.app.sets.home::<Set>(SetId::of(merchant.0)).await?;
 
-    let registration = Registration { name, return_url, webhook_url, renew_keys };
+    let registration = Registration { name, return_url, webhook_url, renew_keys, id };
     let secrets = merchant_registration::register(&set.pay, merchant, &registration).await?;
     json::reply(object! { key: secrets.key, webhook_secret: secrets.webhook_secret })
 }
