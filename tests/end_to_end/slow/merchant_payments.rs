@@ -351,10 +351,12 @@ async fn check_webhook_settings(app: &AppConnections) {
     for _ in 0..3 {
         let event = shop.verified_event(&endpoint.next().await).expect("it is signed");
         assert_eq!(event["data"]["number"], "next");
-
-        // A late copy drops nothing, so the retries go on.
-        Shop::register_with(app, MERCHANT, switch_off.clone()).await.expect("a late copy");
     }
+
+    // A late copy leaves the webhooks on, so a new event arrives.
+    Shop::register_with(app, MERCHANT, switch_off).await.expect("a late copy");
+    shop.place_order("after-copy", 1, 1).await.expect("place the order");
+    while !endpoint.next().await.contains("after-copy") {}
     Shop::open(app, MERCHANT, "").await;
 }
 
