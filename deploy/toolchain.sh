@@ -1,18 +1,19 @@
 # shellcheck shell=bash
-# The compilers of the release, from conda-forge. They build for x86-64 and arm64, against glibc 2.28.
+# The compilers of the release: Rust from rustup, and GCC from conda-forge. They build for x86-64 and arm64, against glibc 2.28.
 #
 # Use:  source cluster/setup.sh; source deploy/toolchain.sh; install_toolchain; compile_release aarch64
 
 GLIBC=2.28
-RUST=1.94.0
+RUST=1.100.1
 GCC=14.3.0
 QEMU=10.2.2
 
 # Sets $toolchain.
 install_toolchain() {
     [[ "$(uname -m)" == x86_64 ]] || fail 2 "the release is built on x86-64; arm64 is cross-compiled"
-    toolchain="$(install_from_conda "rust=$RUST" "rust-std-aarch64-unknown-linux-gnu=$RUST" \
-        gxx_impl_linux-{64,aarch64}="$GCC" sysroot_linux-{64,aarch64}="$GLIBC")" ||
+    quietly rustup toolchain install "$RUST" --no-self-update --profile minimal --target aarch64-unknown-linux-gnu ||
+        fail 2 "the release needs rustup, and its Rust $RUST"
+    toolchain="$(install_from_conda gxx_impl_linux-{64,aarch64}="$GCC" sysroot_linux-{64,aarch64}="$GLIBC")" ||
         fail 2 "the release needs micromamba, mamba or conda on the PATH, and conda-forge"
 }
 
@@ -42,7 +43,7 @@ compile_release() {
         ROCKSDB_STATIC=1 ROCKSDB_LIB_DIR="$rocksdb/lib" ROCKSDB_INCLUDE_DIR="$rocksdb/include" \
         BINDGEN_EXTRA_CLANG_ARGS="--sysroot=$(sysroot "$1") $BINDGEN_EXTRA_CLANG_ARGS" PATH="$toolchain/bin:$PATH" \
         RUSTC_WORKSPACE_WRAPPER="" CARGO_PROFILE_RELEASE_DEBUG=false \
-        env -u SOURCE_DATE_EPOCH "$toolchain/bin/cargo" build --release --locked --quiet \
+        env -u SOURCE_DATE_EPOCH rustup run "$RUST" cargo build --release --locked --quiet \
         --package tercet --package redpacket-app --target "$target" --target-dir "$CARGO_TARGET_DIR/dist"
 }
 

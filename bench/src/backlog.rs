@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{ValueEnum, value_parser};
 use futures::FutureExt as _;
-use rand::RngCore as _;
+use rand::Rng as _;
 use rustix::process::Signal;
 use serde::Serialize;
 use serde_json::json;

@@ -17,7 +17,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use sha2::Sha256;
 
@@ -77,7 +77,7 @@ impl HmacKey {
     }
 
     fn mac(&self, parts: &[&[u8]]) -> Hmac<Sha256> {
-        let mac = <Hmac<Sha256> as hmac::Mac>::new(&self.0.into());
+        let mac = Hmac::<Sha256>::new(&self.0.into());
         parts.iter().fold(mac, hmac::Mac::chain_update)
     }
 

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use sha2::{Digest as _, Sha256};
@@ -48,11 +48,15 @@ fn aws_request(key: &Credentials, host: &str, service: &str, header: &str, body:
     let time = SIGNED_AT.with(String::clone);
     let headers = format!("host:{host}\nx-amz-date:{time}\n{header}\n");
     let names = format!("host;x-amz-date;{}", header.split(':').next().unwrap_or_default());
-    let canonical = format!("POST\n/\n\n{headers}\n{names}\n{:x}", Sha256::digest(body));
+    let canonical =
+        format!("POST\n/\n\n{headers}\n{names}\n{}", const_hex::encode(Sha256::digest(body)));
     let scope = format!("{}/us-east-1/{service}/aws4_request", &time[..8]);
     let secret = format!("AWS4{}", key.secret()).into_bytes();
     let secret = scope.split('/').fold(secret, |secret, part| hmac(&secret, part));
-    let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{:x}", Sha256::digest(canonical));
+    let text = format!(
+        "AWS4-HMAC-SHA256\n{time}\n{scope}\n{}",
+        const_hex::encode(Sha256::digest(canonical))
+    );
     let signature: String = hmac(&secret, &text).iter().map(|byte| format!("{byte:02x}")).collect();
     format!(
         "POST / HTTP/1.1\r\n{}authorization: AWS4-HMAC-SHA256 Credential={}/{scope}, \

@@ -124,7 +124,6 @@ pub fn parse<C: Parser>(
 /// Ends a run with `--check`. After an error, it prints the error and exits the process.
 ///
 /// Call it before any file is created. The check runs as root, so root would own such a file.
-#[must_use]
 pub fn report_check(result: Result<(), impl Display>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,

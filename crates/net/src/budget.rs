@@ -94,7 +94,7 @@ impl Budget {
     /// use afterwards. Reserving nothing always succeeds.
     fn reserve_with_headroom(&self, bytes: usize, headroom: usize) -> Option<usize> {
         let max_bytes = self.max_bytes.saturating_sub(headroom);
-        let before = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
+        let before = self.used.try_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
             let after = used.checked_add(bytes)?;
             if after <= max_bytes || bytes == 0 { Some(after) } else { None }
         });

@@ -12,7 +12,7 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::{fs, io};
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use socket2::{Domain, Socket, Type};
 
 use crate::limits::{

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use openraft::impls::leader_id_adv::LeaderId;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tercet_machine::{BodyRef, FeatureLevel, Layout as _, RequestId, ShardId};
 
 use crate::cluster_id::ClusterId;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use openraft::OptionalSend;
 use openraft::rt::AsyncRuntime;
 use openraft_rt_tokio::TokioRuntime;
-use raft_rand::SeedableRng as _;
-use raft_rand::rngs::SmallRng;
+use rand::SeedableRng as _;
+use rand::rngs::SmallRng;
 
 use crate::rng;
 

@@ -95,7 +95,9 @@ impl RaftTypeConfig for Config {
     type Term = u64;
     type LeaderId = LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Payload, u64, BasicNode>;
+    type Membership = openraft::Membership<u64, BasicNode>;
+    type MembershipEdit = openraft::ChangeMembers<u64, BasicNode>;
+    type Payload = EntryPayload<Payload, Self::Membership>;
     type Entry = openraft::Entry<LeaderId<u64, u64>, Self::Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T>

@@ -16,7 +16,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio_rustls::rustls::RootCertStore;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
@@ -24,6 +23,7 @@ use webpki::{EndEntityCert, KeyUsage};
 use crate::cert_name::CertName;
 use crate::error::TlsError;
 use crate::limits::MAX_FILE_BYTES;
+use crate::provider::crypto_provider;
 
 /// File of the trusted authorities.
 pub const AUTHORITY_FILE: &str = "ca.crt";
@@ -170,7 +170,7 @@ fn verify_chain(
     roots: &RootCertStore,
     usage: KeyUsage,
 ) -> Result<(), webpki::Error> {
-    let algorithms = ring::default_provider().signature_verification_algorithms.all;
+    let algorithms = crypto_provider().signature_verification_algorithms.all;
     let end_entity = EndEntityCert::try_from(leaf)?;
     end_entity.verify_for_usage(
         algorithms,
@@ -251,5 +251,5 @@ fn read_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
 /// When a certificate expires, in Unix seconds. webpki checks that time, but does not expose it.
 pub(crate) fn not_after_s(certificate: &[u8]) -> Option<u64> {
     let certificate: x509_cert::Certificate = x509_cert::der::Decode::from_der(certificate).ok()?;
-    Some(certificate.tbs_certificate.validity.not_after.to_unix_duration().as_secs())
+    Some(certificate.tbs_certificate().validity().not_after.to_unix_duration().as_secs())
 }

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use tokio_rustls::rustls::client::Resumption;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::rustls::server::{
     NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier,
@@ -23,6 +22,7 @@ use crate::cert_name::CertName;
 use crate::error::TlsError;
 use crate::limits::CERT_CHECK_INTERVAL;
 use crate::protocol::Protocol;
+use crate::provider::crypto_provider;
 
 /// The certificates of one directory.
 pub struct CertReloader {
@@ -268,7 +268,7 @@ impl TlsConfigs {
 }
 
 fn client_config(files: &CertFiles, clock: Arc<Clock>) -> Result<ClientConfig, Error> {
-    let builder = ClientConfig::builder_with_details(Arc::new(ring::default_provider()), clock);
+    let builder = ClientConfig::builder_with_details(Arc::new(crypto_provider()), clock);
     let builder = builder
         .with_safe_default_protocol_versions()?
         .with_root_certificates(Arc::clone(&files.roots));
@@ -289,7 +289,7 @@ fn server_config(
     allows_anonymous: bool,
     clock: Arc<Clock>,
 ) -> Result<ServerConfig, ServerConfigError> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(crypto_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(
         Arc::clone(&files.roots),
         Arc::clone(&provider),

@@ -9,6 +9,7 @@ mod error;
 mod handshake;
 mod limits;
 mod protocol;
+mod provider;
 mod web;
 
 pub use cert_files::{AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, names};
@@ -20,6 +21,7 @@ pub use error::TlsError;
 pub use handshake::{HANDSHAKE_TIMEOUT, describe};
 pub use limits::CERT_CHECK_INTERVAL;
 pub use protocol::Protocol;
+pub use provider::crypto_provider;
 pub use web::{
     WebCertificateError, WebClientError, check_web_certificate, probe_client_config,
     system_authorities, web_client_config,

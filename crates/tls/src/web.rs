@@ -7,7 +7,7 @@ use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
-use tokio_rustls::rustls::crypto::{self, WebPkiSupportedAlgorithms, ring};
+use tokio_rustls::rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject as _};
 use tokio_rustls::rustls::pki_types::{
     CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName, UnixTime,
@@ -19,6 +19,7 @@ use tokio_rustls::rustls::{
 use webpki::EndEntityCert;
 
 use crate::cert_files::not_after_s;
+use crate::provider::crypto_provider;
 
 /// Files with the system's trusted certificate authorities. Debian and Alpine use the first path,
 /// Fedora the second, and macOS the third.
@@ -117,7 +118,7 @@ pub fn web_client_config(files: &[PathBuf]) -> Result<ClientConfig, WebClientErr
 }
 
 fn trusting(roots: RootCertStore) -> Result<ClientConfig, WebClientError> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(crypto_provider()));
     let builder =
         builder.with_safe_default_protocol_versions().map_err(WebClientError::Unsupported)?;
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
@@ -130,7 +131,7 @@ fn trusting(roots: RootCertStore) -> Result<ClientConfig, WebClientError> {
 /// Errors: `Unsupported`.
 pub fn probe_client_config() -> Result<ClientConfig, WebClientError> {
     let mut config = trusting(RootCertStore::empty())?;
-    let algorithms = ring::default_provider().signature_verification_algorithms;
+    let algorithms = crypto_provider().signature_verification_algorithms;
     config.dangerous().set_certificate_verifier(Arc::new(AnyAuthority(algorithms)));
     // A resumed session shows no certificate.
     config.resumption = Resumption::disabled();
@@ -186,7 +187,7 @@ pub fn check_web_certificate(pem: &str, host: &str) -> Result<u64, WebCertificat
     let leaf = chain.first().ok_or(WebCertificateError::NoCertificate)?.clone();
     let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())
         .map_err(|_| WebCertificateError::NoPrivateKey)?;
-    CertifiedKey::from_der(chain, key, &ring::default_provider())
+    CertifiedKey::from_der(chain, key, &crypto_provider())
         .map_err(WebCertificateError::KeyMismatch)?;
 
     let name = ServerName::try_from(host).map_err(WebCertificateError::InvalidHost)?;

@@ -44,11 +44,11 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
+    use tercet_tls::crypto_provider;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
     use tokio_rustls::TlsAcceptor;
     use tokio_rustls::rustls::ServerConfig;
-    use tokio_rustls::rustls::crypto::ring;
     use tokio_rustls::rustls::pki_types::pem::PemObject as _;
     use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -74,7 +74,7 @@ mod tests {
     async fn start_subscriber() -> u16 {
         let chain = vec![CertificateDer::from_pem_file(file("server.pem")).expect("it exists")];
         let key = PrivateKeyDer::from_pem_file(file("server.key")).expect("there is a key");
-        let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
+        let builder = ServerConfig::builder_with_provider(Arc::new(crypto_provider()));
         let builder = builder.with_safe_default_protocol_versions().expect("there are versions");
         let config = builder
             .with_no_client_auth()

@@ -1,6 +1,6 @@
 //! The links by which an HTTP subscriber confirms or cancels its subscription, without a key pair.
 
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 use tercet_queue_core::SubscriptionState;
 
@@ -15,7 +15,8 @@ const MAC_DIGITS: usize = 64;
 pub(crate) fn token(name: &str, secret: &str, cancels: bool) -> String {
     let purpose = if cancels { "cancel" } else { "confirm" };
     let mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("HMAC accepts any key");
-    format!("{}{:x}", const_hex::encode(name), mac.chain_update(purpose).finalize().into_bytes())
+    let tag = mac.chain_update(purpose).finalize().into_bytes();
+    format!("{}{}", const_hex::encode(name), const_hex::encode(tag))
 }
 
 /// The name of the subscription in a token, which may be forged.

@@ -4,10 +4,10 @@
 //! message.
 
 use bytes::Bytes;
+use rand::rngs::SysRng;
 use rsa::pkcs1::EncodeRsaPublicKey as _;
-use rsa::rand_core::OsRng;
 use rsa::traits::PrivateKeyParts as _;
-use rsa::{BigUint, Pkcs1v15Sign, RsaPrivateKey};
+use rsa::{BoxedUint, Pkcs1v15Sign, PrivateKey};
 use sha1::Sha1;
 use sha2::{Digest as _, Sha256};
 
@@ -26,30 +26,31 @@ pub(crate) struct Signer {
 }
 
 struct SigningKey {
-    private: RsaPrivateKey,
+    private: PrivateKey,
     public_der: Vec<u8>,
 }
 
 impl Signer {
     /// A new secret key, as the text of its two primes. This blocks for some tenths of a second.
     pub(crate) fn generate_key() -> String {
-        let key = RsaPrivateKey::new_with_exp(&mut OsRng, KEY_BITS, &PUBLIC_EXPONENT.into());
+        let key = PrivateKey::new_with_exp(&mut SysRng, KEY_BITS, PUBLIC_EXPONENT.into());
         let key = key.expect("the size and the exponent are valid");
 
         let primes: Vec<_> =
-            key.primes().iter().map(|prime| prime.to_str_radix(HEXADECIMAL)).collect();
+            key.primes().iter().map(|prime| prime.to_string_radix_vartime(HEXADECIMAL)).collect();
         primes.join(" ")
     }
 
     /// Returns `None` unless the text is from [`Self::generate_key`].
     pub(crate) fn of(key: &str) -> Option<Self> {
-        let primes = key.split(' ').map(|text| BigUint::parse_bytes(text.as_bytes(), HEXADECIMAL));
+        let primes =
+            key.split(' ').map(|text| BoxedUint::from_str_radix_vartime(text, HEXADECIMAL).ok());
         let private =
-            RsaPrivateKey::from_primes(primes.collect::<Option<_>>()?, PUBLIC_EXPONENT.into())
-                .ok()?;
+            PrivateKey::from_primes(primes.collect::<Option<_>>()?, PUBLIC_EXPONENT.into()).ok()?;
 
         let public_der = private.to_public_key().to_pkcs1_der().ok()?.into_vec();
-        let file = format!("SimpleNotificationService-{:.32x}.pem", Sha256::digest(&public_der));
+        let fingerprint = const_hex::encode(Sha256::digest(&public_der));
+        let file = format!("SimpleNotificationService-{fingerprint:.32}.pem");
         let key = SigningKey { private, public_der };
 
         let mut params = rcgen::CertificateParams::default();
@@ -71,7 +72,7 @@ impl Signer {
 impl SigningKey {
     /// The random numbers blind the computation, so that its time does not reveal the key.
     fn sign_hash(&self, padding: Pkcs1v15Sign, hash: &[u8]) -> Vec<u8> {
-        self.private.sign_with_rng(&mut OsRng, padding, hash).expect("the hash fits the padding")
+        self.private.sign_with_rng(&mut SysRng, padding, hash).expect("the hash fits the padding")
     }
 }
 
@@ -105,7 +106,7 @@ mod tests {
         let stored = Signer::generate_key();
         let [signer, other] = [(); 2].map(|()| Signer::of(&stored).expect("it is a key"));
         assert_eq!(signer.certificate, other.certificate);
-        assert_eq!(signer.key.private.n().bits(), 2_048);
+        assert_eq!(signer.key.private.n().bit_width(), 2_048);
         for (hash, algorithm) in [
             (Sha1::digest("text").to_vec(), &RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY),
             (Sha256::digest("text").to_vec(), &RSA_PKCS1_2048_8192_SHA256),

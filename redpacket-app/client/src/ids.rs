@@ -44,10 +44,10 @@ impl IdGenerator {
     }
 
     fn next_at(&self, now_ms: u64) -> Id {
-        let update = self.last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| {
-            Some(successor(last, now_ms))
-        });
-        // `fetch_update` returns the previous position, so the new one is computed again.
+        let update = self
+            .last
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(successor(last, now_ms)));
+        // `try_update` returns the previous position, so the new one is computed again.
         let (Ok(previous) | Err(previous)) = update;
         let (block, counter) = block_and_counter(successor(previous, now_ms));
 

@@ -150,7 +150,7 @@ pub async fn clean_up(directory: &ClusterDir, is_temporary: bool) {
 async fn start_shop(directory: &ClusterDir) -> Option<String> {
     let result = local::start_shop(directory, SHOP_SCRIPT).await;
     if let Err(error) = &result {
-        output::note(&format!("The shop did not start (it needs Node.js 18.17 or later): {error}"));
+        output::note(&format!("The shop did not start (it needs Node.js 26 or later): {error}"));
     }
     result.ok()
 }

@@ -5,7 +5,7 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use rand::Rng;
+use rand::{Rng, RngExt as _};
 use redpacket_client::Id;
 use redpacket_client::phone::PhoneClient;
 use tercet_cli::cluster_dir::{ClusterFile, NodeKind};

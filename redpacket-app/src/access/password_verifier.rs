@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use argon2::password_hash::{Error, PasswordHash as PhcString, SaltString};
-use argon2::{Argon2, PasswordHasher as _, PasswordVerifier as _};
+use argon2::password_hash::Error;
+use argon2::{Argon2, PasswordHash as PhcString, PasswordHasher as _, PasswordVerifier as _};
 use bytes::Bytes;
 use redpacket_ledger::{PasswordAttempt, PasswordCheck, Refusal};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -100,8 +100,8 @@ impl PasswordVerifier {
 async fn hash(permit: OwnedSemaphorePermit, password: &str) -> Result<Bytes, Failure> {
     let password = password.to_owned();
     run_blocking(permit, move || {
-        let salt = SaltString::encode_b64(&rand::random::<[u8; 16]>())?;
-        let hash = Argon2::default().hash_password(password.as_bytes(), &salt)?;
+        let salt: [u8; 16] = rand::random();
+        let hash = Argon2::default().hash_password_with_salt(password.as_bytes(), &salt)?;
         Ok(Bytes::from(hash.to_string()))
     })
     .await
@@ -117,10 +117,10 @@ async fn hash_matches(
     let password = password.to_owned();
 
     run_blocking(permit, move || {
-        let stored = std::str::from_utf8(&stored).map_err(|_| Error::PhcStringField)?;
+        let stored = std::str::from_utf8(&stored).map_err(|_| Error::EncodingInvalid)?;
         let stored = PhcString::new(stored)?;
         match Argon2::default().verify_password(password.as_bytes(), &stored) {
-            Err(Error::Password) => Ok(false),
+            Err(Error::PasswordInvalid) => Ok(false),
             verified => verified.map(|()| true),
         }
     })

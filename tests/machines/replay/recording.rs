@@ -8,7 +8,7 @@ use std::path::Path;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tercet_machine::{
     Command, EntryView, EntryWriter, FeatureLevel, LogIndex, Machine, OutboxStream, RequestId,
     ShardId, SystemCommand, TimestampMs, Unit,

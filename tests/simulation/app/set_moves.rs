@@ -71,7 +71,7 @@ async fn watch_pauses(cluster: &Cluster) {
     let user = redpacket_packets::UserId(SET.id(0x77_0000));
     let session = register(&client, user).await.expect("a registration without faults");
     let mut last_write = Instant::now();
-    for node in 0.. {
+    for node in 0..usize::MAX {
         let client = client.starting_at(node);
         let id = SET.id(u128::from(cluster.world.next_number()) << 8).to_be_bytes();
         let writes = async {

@@ -316,7 +316,7 @@ fn one_of<T: Copy>(choices: &[T]) -> T {
 /// Between `min` and all of the nodes.
 fn some_nodes(plan: &ClusterPlan, min: u64) -> Vec<u64> {
     let count = usize::try_from(random_range(min..=plan.nodes)).expect("a small number");
-    plan.node_ids().choose_multiple(&mut rand::rng(), count)
+    plan.node_ids().sample(&mut rand::rng(), count)
 }
 
 fn all_but(plan: &ClusterPlan, nodes: &[u64]) -> Vec<u64> {
@@ -347,7 +347,7 @@ fn random_fault(plan: &ClusterPlan, kind: FaultKind, node: u64) -> Fault {
         FaultKind::Restart => Fault::Down { nodes: vec![node], stop: Stop::Terminate },
         FaultKind::Pause => Fault::Paused { node },
         FaultKind::BrokenLink => {
-            let peers = others.into_iter().choose_multiple(&mut rand::rng(), random_range(1..=3));
+            let peers = others.into_iter().sample(&mut rand::rng(), random_range(1..=3));
             Fault::Links(Links::dropped(vec![node], peers))
         }
         FaultKind::BlockedPort => {

@@ -6,7 +6,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
@@ -73,7 +73,7 @@ impl ClusterPlan {
             units: rng.random_range(units),
             replicas: if nodes >= 5 && rng.random_bool(0.4) { 5 } else { 3 },
             changes: Change::RANDOM.into_iter().filter(|_| rng.random_bool(0.4)).collect(),
-            faults: FaultKind::ALL.choose_multiple(rng, fault_count).copied().collect(),
+            faults: FaultKind::ALL.sample(rng, fault_count).copied().collect(),
             max_faults: rng.random_range(1..=4),
             fault_phase: Duration::from_secs(rng.random_range(3..=15)),
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use libc::{c_int, c_uint, c_void, clockid_t, size_t, ssize_t, timespec};
 use rand::rngs::StdRng;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use tercet_runtime::simulation::wall_clock_offset_ms;
 use tokio::time::Instant;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::bystander::Hog;
 use crate::harness::plan::ClusterPlan;
@@ -82,7 +82,7 @@ impl Plan {
         Self {
             seed,
             cluster: ClusterPlan::random(Server::Queue, 1..=3, &mut rng),
-            features: Feature::ALL.choose_multiple(&mut rng, feature_count).copied().collect(),
+            features: Feature::ALL.sample(&mut rng, feature_count).copied().collect(),
             shrinks_limits: rng.random_bool(0.7),
             max_attempts: if rng.random() { 3 } else { 10 },
             hogs: Hog::ALL.into_iter().filter(|_| rng.random_bool(0.1)).collect(),

@@ -4,7 +4,7 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use http::{Request, Response, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
@@ -184,11 +184,15 @@ fn sign(operation: &Operation, key: &Credentials) -> Request<Bytes> {
     headers.extend(target.as_deref().map(|target| ("x-amz-target", target)));
     let names = headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
     let lines: String = headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
-    let canonical = format!("POST\n/\n\n{lines}\n{names}\n{:x}", Sha256::digest(body));
+    let canonical =
+        format!("POST\n/\n\n{lines}\n{names}\n{}", const_hex::encode(Sha256::digest(body)));
     let scope = format!("{}/us-east-1/{service}/aws4_request", &time[..8]);
     let secret = format!("AWS4{}", key.secret()).into_bytes();
     let secret = scope.split('/').fold(secret, |secret, part| hmac(&secret, part));
-    let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{:x}", Sha256::digest(canonical));
+    let text = format!(
+        "AWS4-HMAC-SHA256\n{time}\n{scope}\n{}",
+        const_hex::encode(Sha256::digest(canonical))
+    );
     let authorization = format!(
         "AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={names}, Signature={}",
         key.id(),

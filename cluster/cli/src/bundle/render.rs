@@ -246,7 +246,7 @@ impl Renderer<'_> {
         let authorization = format!("Bearer {}", self.secret(METRICS_TOKEN_FILE)?.trim());
         let mut config = HAPROXY_TEMPLATE
             .replace("@EXPIRY@", &expiry_s.to_string())
-            .replace("@TOKEN_HASH@", &format!("{:X}", Sha256::digest(authorization)))
+            .replace("@TOKEN_HASH@", &const_hex::encode_upper(Sha256::digest(authorization)))
             + &lines(servers);
 
         if server.kind == NodeKind::Queue {

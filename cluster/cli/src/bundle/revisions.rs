@@ -28,7 +28,7 @@ pub(super) type Revisions = BTreeMap<String, Vec<String>>;
 /// Adds a revision to the list in `folder`, unless the last one has this content. Returns the list.
 pub(super) fn record(folder: &Path, content: &str) -> Result<Vec<String>, Error> {
     let mut list: Vec<String> = read_if_present(folder)?.lines().map(str::to_owned).collect();
-    let mut hash = format!("{:x}", Sha256::digest(content));
+    let mut hash = const_hex::encode(Sha256::digest(content));
     hash.truncate(HASH_DIGITS);
 
     if list.last().is_none_or(|last| !last.ends_with(&hash)) {

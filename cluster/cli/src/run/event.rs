@@ -27,7 +27,7 @@ fn record(source: Source<'_>, message: &Message) -> Value {
     json!({
         "messageId": message.message_id,
         "receiptHandle": message.receipt,
-        "md5OfBody": format!("{:x}", Md5::digest(body.as_bytes())),
+        "md5OfBody": const_hex::encode(Md5::digest(body.as_bytes())),
         "body": body,
         "attributes": system_attributes(source, message).collect::<BTreeMap<_, _>>(),
         "messageAttributes": attributes.collect::<BTreeMap<_, _>>(),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::{Rng, RngExt as _};
 use tercet_runtime::simulation::outside_process;
 
 use super::file_system::{FileSystem, OpenFile};

@@ -1,9 +1,9 @@
 //! Records the answers to this leader's heartbeats, which confirm its leadership for linearizable
 //! reads.
 //!
-//! openraft counts these answers too, but it can mistake the response to an entry for the response
-//! to a later request that only carries a commit index. A leader that was suspended then finds old
-//! responses in its socket, treats them as new, and serves a stale read.
+//! openraft counts these answers too, but a prerelease mistook the response to an entry for the
+//! response to a later request that only carried a commit index. A leader that was suspended then
+//! found old responses in its socket, and served a stale read. So we do not rely on its count.
 //!
 //! Invariant: an answer confirms the leadership only as of the time its heartbeat was sent.
 

@@ -123,7 +123,7 @@ mod tests {
     use futures::future::{BoxFuture, ready};
     use futures::stream::BoxStream;
     use openraft::impls::leader_id_adv::LeaderId;
-    use openraft::raft::StreamAppendError;
+    use openraft::raft::AppendError;
     use tokio::time::sleep;
 
     use self::Behavior::{Accept, Disconnect, Reject, Stall};
@@ -157,7 +157,7 @@ mod tests {
             let behavior = self.script.lock().pop_front();
             let result = match behavior.expect("the script covers every heartbeat") {
                 Accept => Ok(None),
-                Reject => Err(StreamAppendError::HigherVote(VOTE)),
+                Reject => Err(AppendError::HigherVote(VOTE)),
                 Disconnect => {
                     let (address, reason) = (String::new(), String::new());
                     return Err(TransportError::Broken { address, reason });

@@ -10,7 +10,7 @@ use std::fmt::Display;
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use tercet_machine::{
     Answer, BodyRef, DecodeError, FORMAT_VERSION, FeatureLevel, Layout, Reader, RequestId, ShardId,
@@ -439,13 +439,19 @@ fn write_vote_request(out: &mut Writer, kind: u8, request: &VoteRequest<Config>)
     out.u8(kind);
     codec::write_vote(out, &request.vote);
     codec::write_optional_log_id(out, request.last_log_id.as_ref());
-    out.bool(request.leadership_transfer);
+
+    out.bool(request.leadership_transfer_from.is_some());
+    if let Some(leader) = &request.leadership_transfer_from {
+        codec::write_vote(out, leader);
+    }
 }
 
 fn read_vote_request(input: &mut Reader) -> Result<VoteRequest<Config>, DecodeError> {
     let mut request =
         VoteRequest::new(codec::read_vote(input)?, codec::read_optional_log_id(input)?);
-    request.leadership_transfer = input.bool()?;
+    if input.bool()? {
+        request.leadership_transfer_from = Some(codec::read_vote(input)?);
+    }
     Ok(request)
 }
 
@@ -502,7 +508,7 @@ pub(crate) fn read_vote_response(body: Bytes) -> Result<VoteResponse<Config>, De
 }
 
 /// A follower's response to one append request.
-pub(crate) type AppendResult = Result<Option<LogId>, StreamAppendError<Config>>;
+pub(crate) type AppendResult = Result<Option<LogId>, AppendError<Config>>;
 
 pub(crate) fn write_append_result(result: &AppendResult) -> Bytes {
     let mut out = Writer::default();
@@ -511,11 +517,12 @@ pub(crate) fn write_append_result(result: &AppendResult) -> Bytes {
             out.u8(0);
             codec::write_optional_log_id(&mut out, matched.as_ref());
         }
-        Err(StreamAppendError::Conflict(at)) => {
+        // The hint is not sent. Without it the leader finds the common entry by a binary search.
+        Err(AppendError::Conflict { log_id: at, hint: _ }) => {
             out.u8(1);
             codec::write_log_id(&mut out, at);
         }
-        Err(StreamAppendError::HigherVote(vote)) => {
+        Err(AppendError::HigherVote(vote)) => {
             out.u8(2);
             codec::write_vote(&mut out, vote);
         }
@@ -527,8 +534,8 @@ pub(crate) fn read_append_result(body: Bytes) -> Result<AppendResult, DecodeErro
     let mut input = Reader::new(body);
     Ok(match input.u8()? {
         0 => Ok(codec::read_optional_log_id(&mut input)?),
-        1 => Err(StreamAppendError::Conflict(codec::read_log_id(&mut input)?)),
-        2 => Err(StreamAppendError::HigherVote(codec::read_vote(&mut input)?)),
+        1 => Err(AppendError::Conflict { log_id: codec::read_log_id(&mut input)?, hint: None }),
+        2 => Err(AppendError::HigherVote(codec::read_vote(&mut input)?)),
         tag => return Err(DecodeError::Unknown { what: "append result", tag }),
     })
 }
@@ -678,7 +685,7 @@ mod tests {
 
     fn raft_requests() -> Vec<Row> {
         let mut transfer_vote = VoteRequest::<Config>::new(vote(), Some(log_id()));
-        transfer_vote.leadership_transfer = true;
+        transfer_vote.leadership_transfer_from = Some(vote());
         let transfer = TransferLeaderRequest::<Config>::new(vote(), 8, Some(log_id()));
         let entry = Entry { log_id: log_id(), payload: EntryPayload::Normal(Payload::new(hi())) };
         let append = AppendEntriesRequest::<Config> {
@@ -697,7 +704,7 @@ mod tests {
         };
         let members = format!("00000001 00000001 {NINE} 00000001 {NINE} {HI}");
         vec![
-            request_row(&Request::Vote(transfer_vote), &format!("01 {VOTE} 01 {LOG_ID} 01")),
+            request_row(&Request::Vote(transfer_vote), &format!("01 {VOTE} 01 {LOG_ID} 01 {VOTE}")),
             request_row(
                 &Request::PreVote(VoteRequest::new(vote(), None)),
                 &format!("02 {VOTE} 00 00"),
@@ -789,8 +796,11 @@ mod tests {
             vote_row(Some(log_id()), false, format!("{VOTE} 00 01 {LOG_ID}")),
             append_row(Ok(None), "00 00".to_owned()),
             append_row(Ok(Some(log_id())), format!("00 01 {LOG_ID}")),
-            append_row(Err(StreamAppendError::Conflict(log_id())), format!("01 {LOG_ID}")),
-            append_row(Err(StreamAppendError::HigherVote(vote())), format!("02 {VOTE}")),
+            append_row(
+                Err(AppendError::Conflict { log_id: log_id(), hint: None }),
+                format!("01 {LOG_ID}"),
+            ),
+            append_row(Err(AppendError::HigherVote(vote())), format!("02 {VOTE}")),
             (progress, write_snapshot_progress(&offsets), format!("{EIGHT} {NINE}")),
             (installed, write_install_response(&receiver_vote), VOTE.to_owned()),
         ]

@@ -13,12 +13,12 @@ use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError
 use openraft::impls::BasicNode;
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tercet_machine::{DecodeError, ShardId};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::catch_up::{AppendInfo, CatchUpThrottle, StreamThrottle};
 use super::commit_notifier::coalesce_commits;
@@ -122,12 +122,13 @@ impl Peer {
         response.map_err(|error| rpc_error(&error))
     }
 
-    /// Sends a heartbeat. openraft drops this future after one heartbeat interval, which would
-    /// cancel the request before a busy peer has read it. So the request runs in its own task.
+    /// Sends a heartbeat. openraft sends the next one only after this one has returned, so it waits
+    /// at most `time_limit`. The request goes on in its own task, so that a busy peer still reads it.
     async fn send_heartbeat(
         &self,
         heartbeat: AppendEntriesRequest<Config>,
-    ) -> Result<StreamAppendResult<Config>, RPCError<Config>> {
+        time_limit: Duration,
+    ) -> Result<AppendResult, RPCError<Config>> {
         let leader_id = heartbeat.vote.leader_id;
         let sent = Instant::now();
         let node = self.node;
@@ -142,7 +143,11 @@ impl Peer {
             }
             Ok::<_, RPCError<Config>>(response)
         });
-        task.await.map_err(|error| network_error(error.to_string()))?
+
+        let Ok(joined) = timeout(time_limit, task).await else {
+            return Err(network_error("no response to a heartbeat yet".to_owned()));
+        };
+        joined.map_err(|error| network_error(error.to_string()))?
     }
 }
 
@@ -191,26 +196,23 @@ impl RaftNetworkV2<Config> for Peer {
         &mut self,
         rpc: AppendEntriesRequest<Config>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Config>, RPCError<Config>> {
+    ) -> Result<AppendResult, RPCError<Config>> {
         let input = futures::stream::iter([rpc]);
         let mut responses = self.stream_append(input, option).await?;
 
         let Some(response) = responses.next().await else {
             return Err(network_error("the append stream ended without an answer".to_owned()));
         };
-        response.map(AppendEntriesResponse::from)
+        response
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<Config>, RPCError<Config>>>,
-            RPCError<Config>,
-        >,
+        Result<BoxStream<'s, Result<AppendResult, RPCError<Config>>>, RPCError<Config>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<Config>> + OptionalSend + Unpin + 'static,
@@ -230,7 +232,7 @@ impl RaftNetworkV2<Config> for Peer {
 
             // openraft sends only heartbeats to a peer of the class `Control`, one per stream.
             if let (ConnectionClass::Control, Some(heartbeat)) = (self.class, &first) {
-                let response = self.send_heartbeat(heartbeat.clone()).await?;
+                let response = self.send_heartbeat(heartbeat.clone(), option.hard_ttl()).await?;
                 return Ok(futures::stream::iter([Ok(response)]).boxed());
             }
 
@@ -280,12 +282,7 @@ impl RaftNetworkV2<Config> for Peer {
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
         let body = self.send_control_request(&Request::PreVote(rpc), &option).await?;
-        let mut response = read_vote_response(body).map_err(bad_response)?;
-
-        // Openraft ends the round at a refusal with a higher vote, and adopts that vote as
-        // uncommitted. A committed one would stay higher, and end every later round too.
-        response.vote.committed = false;
-        Ok(response)
+        read_vote_response(body).map_err(bad_response)
     }
 
     async fn full_snapshot(

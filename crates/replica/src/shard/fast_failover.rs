@@ -14,14 +14,13 @@
 
 use std::time::Duration;
 
-use openraft::alias::WatchReceiverOf;
-use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
 use openraft::raft::TransferLeaderRequest;
 use tercet_machine::Machine;
 use tokio::time::timeout;
 
 use super::handle::RaftGroup;
+use super::role_watch::RoleWatch;
 use crate::raft_types::{Config, Vote};
 
 /// The voter with the highest id campaigns at once, and each voter with a lower id this much later
@@ -33,8 +32,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 const MAX_RETRY_PAUSE: Duration = Duration::from_millis(80);
 /// After this many campaigns the follower falls back to the election timeout.
 const MAX_CAMPAIGNS: usize = 12;
-
-type ServerMetrics = WatchReceiverOf<Config, RaftServerMetrics<Config>>;
 
 /// The leader that this node follows.
 struct FollowedLeader {
@@ -52,7 +49,7 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
 
 /// Ends when Raft stops.
 async fn watch_leaders<M: Machine>(shard: &RaftGroup<M>) {
-    let mut metrics = shard.0.raft.server_metrics();
+    let mut metrics = shard.0.role_watch.clone();
     loop {
         let leader = followed_leader(&metrics.borrow_and_update());
         let Some(leader) = leader else {
@@ -101,7 +98,7 @@ fn followed_leader(metrics: &RaftServerMetrics<Config>) -> Option<FollowedLeader
 }
 
 /// Waits until this node no longer follows `leader`. Returns false if Raft has stopped.
-async fn wait_for_change(metrics: &mut ServerMetrics, leader: &FollowedLeader) -> bool {
+async fn wait_for_change(metrics: &mut RoleWatch, leader: &FollowedLeader) -> bool {
     loop {
         {
             let current = metrics.borrow_and_update();
@@ -118,7 +115,7 @@ async fn wait_for_change(metrics: &mut ServerMetrics, leader: &FollowedLeader) -
 /// Campaigns until the leader or the vote changes. Returns false if Raft has stopped.
 async fn campaign<M: Machine>(
     shard: &RaftGroup<M>,
-    metrics: &mut ServerMetrics,
+    metrics: &mut RoleWatch,
     leader: &FollowedLeader,
 ) -> bool {
     let raft = &shard.0.raft;

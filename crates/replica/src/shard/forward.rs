@@ -82,7 +82,7 @@ impl<M: Machine> RaftGroup<M> {
 
     /// Completes when this node sees a leader other than `leader`.
     pub(super) async fn wait_for_new_leader(&self, leader: Option<u64>) {
-        let mut metrics = self.0.raft.server_metrics();
+        let mut metrics = self.0.role_watch.clone();
         let mut reported = self.0.leadership.watch_reported_leader();
 
         while self.current_leader() == leader {

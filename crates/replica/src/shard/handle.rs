@@ -29,6 +29,7 @@ use super::health::HealthState;
 use super::leadership::Leadership;
 use super::outbox_relay::OutboxBackoffs;
 use super::proposer::{Proposal, ProposalResult, bytes_of};
+use super::role_watch::RoleWatch;
 use super::status::SnapshotError;
 use super::write_pause::InFlightSlots;
 use crate::clock::MachineClock;
@@ -91,6 +92,7 @@ pub(super) struct ShardInner<M: Machine> {
     pub id: ShardId,
     pub node: u64,
     pub raft: Raft<Config, ApplyLoop>,
+    pub role_watch: RoleWatch,
     pub state: Arc<state::AppliedState<M>>,
     pub log: ShardLog,
     pub clock: Arc<MachineClock>,

@@ -1,13 +1,7 @@
-//! Sends the leader's heartbeats, and runs openraft's election timer only when it is needed.
-//!
-//! openraft checks its timers five times in each heartbeat interval, in each shard. That would be
-//! most of the wakeups of an idle node. So its timer is off on a leader, and on a follower that
-//! hears from its leader. When the leader falls silent, this task turns the timer on again, early
-//! enough not to delay the election.
+//! Sends the leader's heartbeats, and checks that a majority answers them.
 
 use std::time::Duration;
 
-use openraft::async_runtime::watch::WatchReceiver as _;
 use tercet_machine::Machine;
 use tokio::time::{Instant, sleep_until};
 
@@ -22,18 +16,12 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
     let raft = &shard.0.raft;
     let leadership = &shard.0.leadership;
     let ticker = shard.0.ticker;
-    let mut metrics = raft.server_metrics();
+    let mut metrics = shard.0.role_watch.clone();
     let mut leader_since = None;
     let mut next_tick = ticker.next_after(Instant::now());
 
     loop {
-        let (is_leader, has_leader) = {
-            let metrics = metrics.borrow_and_update();
-            (metrics.state.is_leader(), metrics.current_leader.is_some())
-        };
-        let is_following = has_leader && leadership.has_heard_leader();
-        let needs_election_timer = !is_leader && !is_following && !shard.is_non_member();
-        raft.runtime_config().tick(needs_election_timer);
+        let is_leader = metrics.borrow_and_update().state.is_leader();
 
         let now = Instant::now();
         if now >= next_tick {

@@ -1,6 +1,5 @@
 //! Logs each change of a shard's leader, as this replica sees it.
 
-use openraft::async_runtime::watch::WatchReceiver as _;
 use tercet_machine::Machine;
 
 use super::handle::RaftGroup;
@@ -17,7 +16,7 @@ impl<M: Machine> RaftGroup<M> {
 
 /// Ends when Raft stops.
 pub(super) async fn log_leaders<M: Machine>(shard: &RaftGroup<M>) {
-    let mut metrics = shard.0.raft.server_metrics();
+    let mut metrics = shard.0.role_watch.clone();
     // A replica that starts knows only who led when it stopped.
     let mut last_vote = metrics.borrow_and_update().vote;
     let mut former = None;

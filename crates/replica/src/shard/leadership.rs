@@ -60,6 +60,8 @@ pub(super) struct Leadership {
     has_stepped_down: AtomicBool,
     /// The leader that peers report while this replica's Raft cannot store the new term.
     reported_leader: watch::Sender<Option<Leader>>,
+    /// This node has asked Raft to stop.
+    is_stopping: AtomicBool,
     /// The first failure of any shard of the process.
     failed: watch::Sender<Option<String>>,
 }
@@ -90,6 +92,7 @@ impl Leadership {
             is_unusable: AtomicBool::new(false),
             has_stepped_down: AtomicBool::new(false),
             reported_leader: watch::Sender::new(None),
+            is_stopping: AtomicBool::new(false),
             failed,
         }
     }
@@ -302,6 +305,14 @@ impl Leadership {
             .send_if_modified(|current| std::mem::replace(current, is_cut_off) != is_cut_off);
     }
 
+    /// Stops Raft, which then does not count as failed.
+    pub(super) async fn stop(&self, raft: &Raft<Config, ApplyLoop>) {
+        self.is_stopping.store(true, Ordering::SeqCst);
+        if let Err(error) = raft.shutdown().await {
+            tracing::warn!(shard = self.shard.0, %error, "the shard did not stop cleanly");
+        }
+    }
+
     /// Whether Raft has failed. As a side effect, a failure is reported to the process.
     pub(super) fn has_failed(&self, raft: &Raft<Config, ApplyLoop>) -> bool {
         let state = raft.metrics().borrow_watched().running_state.clone();
@@ -314,7 +325,8 @@ impl Leadership {
     /// Reports why Raft has ended, unless it was a requested stop. Returns whether it is a failure.
     /// The process keeps the first reason.
     pub(super) fn report_fatal(&self, fatal: &Fatal<Config>) -> bool {
-        if matches!(fatal, Fatal::Stopped) {
+        // Raft also says "stopped" if the task that applies the entries has panicked.
+        if matches!(fatal, Fatal::Stopped) && self.is_stopping.load(Ordering::SeqCst) {
             return false;
         }
 

@@ -41,7 +41,7 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
 
 async fn maintain<M: Machine>(shard: &RaftGroup<M>, retention: &mut Retention) {
     let mut next_comparison_at = Instant::now();
-    let mut metrics = shard.0.raft.server_metrics();
+    let mut metrics = shard.0.role_watch.clone();
     let mut applied = shard.applied_index();
     let mut is_leader = false;
     // A leader is idle if no entry was applied and no timer expires soon. It then polls less often.
@@ -76,7 +76,7 @@ async fn maintain<M: Machine>(shard: &RaftGroup<M>, retention: &mut Retention) {
 
         // The role is read from the server metrics, which wake this task. openraft updates its
         // other metrics a moment later, so they could still show the old role.
-        is_leader = metrics.borrow_watched().state.is_leader();
+        is_leader = metrics.borrow().state.is_leader();
         is_idle = false;
         if !is_leader {
             shard.0.clock.set_running(false);

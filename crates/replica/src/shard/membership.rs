@@ -570,6 +570,10 @@ async fn propose_change<M: Machine>(
             Some(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))) => {
                 MemberError::InProgress
             }
+            // A new leader changes nothing until it has committed an entry of its own.
+            Some(ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::UncommittedLeaderLog(_),
+            )) => MemberError::NotLeader,
             _ => MemberError::Unknown(error.to_string()),
         }),
     }

@@ -33,6 +33,7 @@ mod removal;
 mod repair;
 mod restart;
 mod retention;
+mod role_watch;
 mod rpc_handler;
 mod status;
 mod urgency;

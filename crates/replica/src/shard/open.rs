@@ -29,7 +29,7 @@ use super::rpc_handler::RpcHandler;
 use super::write_pause::InFlightSlots;
 use super::{
     fast_failover, feature_level, halt, heartbeat, maintenance, outbox_relay, recovery, removal,
-    repair, restart,
+    repair, restart, role_watch,
 };
 use crate::clock::MachineClock;
 use crate::cluster_clock::ClusterClock;
@@ -134,7 +134,7 @@ impl ShardSetup {
         Ok(Arc::new(state))
     }
 
-    /// Builds the shard's handle, and the proposer that serves it. No task is started.
+    /// Builds the shard's handle, and the proposer that serves it. The caller starts its tasks.
     fn build_group<M: Machine>(
         &self,
         raft: Raft<Config, ApplyLoop>,
@@ -158,6 +158,7 @@ impl ShardSetup {
         let shard = RaftGroup(Arc::new(ShardInner {
             id: self.id,
             node: self.node,
+            role_watch: role_watch::start(&raft),
             raft,
             state,
             log,
@@ -256,6 +257,7 @@ impl ShardSetup {
             broadcast_submitted_on_append: Some(true),
             // The task in `heartbeat.rs` sends the heartbeats instead of openraft.
             enable_heartbeat: false,
+            enable_tick: false,
             enable_pre_vote: Some(true),
             // A restarted leader must win an election: another node may have led meanwhile.
             enable_leader_restore: Some(false),

@@ -264,9 +264,7 @@ pub(super) async fn stop<M: Machine>(shard: &RaftGroup<M>, damage: &str) {
         damage,
         "the replica stops: its data is damaged, and the node must be replaced"
     );
-    if let Err(error) = shard.0.raft.shutdown().await {
-        tracing::warn!(shard = shard.0.id.0, %error, "the shard did not stop cleanly");
-    }
+    shard.0.leadership.stop(&shard.0.raft).await;
 }
 
 /// Makes all applied entries and repairs durable in the row store.

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest};
 use parking_lot::Mutex;
 use tercet_machine::{Answer, BodyRef, Command, Layout as _, Machine, SystemCommand};
 use tercet_runtime::{run_blocking, run_in_place};
@@ -488,7 +488,7 @@ fn append(
 ) -> BoxStream<'static, Result<AppendResult, ShardError>> {
     let results = raft.stream_append(requests).map(move |result| {
         // Raft has accepted the sender as its leader, and restarted its election timeout.
-        if matches!(result, Ok(Ok(_) | Err(StreamAppendError::Conflict(_)))) {
+        if matches!(result, Ok(Ok(_) | Err(AppendError::Conflict { .. }))) {
             leadership.set_leader_heard();
         }
         result.map_err(ShardError::from)

@@ -524,9 +524,7 @@ impl<M: Machine> ShardControl for RaftGroup<M> {
     fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.0.closed.send_replace(true);
-            if let Err(error) = self.0.raft.shutdown().await {
-                tracing::warn!(shard = self.0.id.0, %error, "the shard did not stop cleanly");
-            }
+            self.0.leadership.stop(&self.0.raft).await;
 
             let tasks = std::mem::take(&mut *self.0.tasks.lock());
             // A panic of a task is already logged.

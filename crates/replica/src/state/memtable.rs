@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RecursiveRwLock, RecursiveRwLockReadGuard};
 use tercet_machine::{
     BodyRef, Key, RowChange, RowVisitor, ScanRange, SortKey, StoreFailure, key_hash,
 };
@@ -355,7 +355,7 @@ impl Tables {
 /// Invariant: changes stay visible here until RocksDB has them. Readers look here first.
 pub(super) struct Memtables {
     // Readers lock recursively, because a scan may look up other rows.
-    tables: RwLock<Tables>,
+    tables: RecursiveRwLock<Tables>,
     budget: MemtableBudget,
     /// Rows and tombstones of the memtables that scans have read.
     pub(super) scanned_rows: AtomicU64,
@@ -364,7 +364,7 @@ pub(super) struct Memtables {
 /// The memtables, locked for a scan. No commit is made, the frozen memtable stays, and the database
 /// is not replaced.
 pub(super) struct LockedMemtables<'a> {
-    tables: RwLockReadGuard<'a, Tables>,
+    tables: RecursiveRwLockReadGuard<'a, Tables>,
     scanned_rows: &'a AtomicU64,
 }
 
@@ -396,7 +396,11 @@ impl LockedMemtables<'_> {
 
 impl Memtables {
     pub(super) fn new(budget: MemtableBudget) -> Self {
-        Self { tables: RwLock::new(Tables::new(&budget)), budget, scanned_rows: AtomicU64::new(0) }
+        Self {
+            tables: RecursiveRwLock::new(Tables::new(&budget)),
+            budget,
+            scanned_rows: AtomicU64::new(0),
+        }
     }
 
     /// Adds a commit. Returns whether the active memtable should be flushed.
@@ -434,34 +438,34 @@ impl Memtables {
     /// The newest version of a row. `Some(None)` means that the row is deleted. `None` means that
     /// no memtable has it, so the caller must look in RocksDB.
     pub(super) fn row(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        self.tables.read_recursive().row(key, || Key::copy_from_slice(key).into())
+        self.tables.read().row(key, || Key::copy_from_slice(key).into())
     }
 
     /// As [`Self::row`], for many rows.
     pub(super) fn rows(&self, keys: &[Key]) -> Vec<Option<Option<Bytes>>> {
-        let tables = self.tables.read_recursive();
+        let tables = self.tables.read();
         keys.iter().map(|key| tables.row(key, || key.clone().into())).collect()
     }
 
     /// The newest state of a body. `None` means that the caller must look in RocksDB.
     pub(super) fn body(&self, body: BodyRef) -> Option<BodyState> {
-        self.tables.read_recursive().body(body)
+        self.tables.read().body(body)
     }
 
     /// As [`Self::body`], for many bodies.
     pub(super) fn bodies(&self, bodies: &[BodyRef]) -> Vec<Option<BodyState>> {
-        let tables = self.tables.read_recursive();
+        let tables = self.tables.read();
         bodies.iter().map(|body| tables.body(*body)).collect()
     }
 
     /// Whether a flush may free the space of bodies.
     pub(super) fn has_dropped_older(&self) -> bool {
-        self.tables.read_recursive().active.has_dropped_older
+        self.tables.read().active.has_dropped_older
     }
 
     /// The position of the last commit. `None` means that the caller must look in RocksDB.
     pub(super) fn position(&self) -> Option<Position> {
-        let tables = self.tables.read_recursive();
+        let tables = self.tables.read();
         match &tables.active.position {
             Some(position) => Some(position.clone()),
             None => tables.frozen.as_ref()?.position.clone(),
@@ -470,7 +474,7 @@ impl Memtables {
 
     /// Locks the memtables for a scan. The scan must get the database after this call.
     pub(super) fn lock(&self) -> LockedMemtables<'_> {
-        LockedMemtables { tables: self.tables.read_recursive(), scanned_rows: &self.scanned_rows }
+        LockedMemtables { tables: self.tables.read(), scanned_rows: &self.scanned_rows }
     }
 
     /// Forgets all gaps, and calls `replace_db` before the next scan can begin.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tercet_machine::{BodyRef, LogIndex, RowSource as _, Rows};
 
 use super::tests::{TestStore, disk_bytes, id, open_rows, send};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tercet_machine::{BodyRef, ShardId};
 use tercet_replica::{
     ProposeError, ScrubSchedule, StartError, Volume, read_file, verify_backup_files,

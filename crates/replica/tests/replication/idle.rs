@@ -10,7 +10,7 @@ use crate::loopback::{LoopbackCluster, wait_for, write};
 
 const SHARDS: u32 = 6;
 /// Heartbeats cause about a third of this many wakeups. The limit would be exceeded if each shard
-/// had a task that polls every 20 ms, or if openraft's timer ran.
+/// had a task that polls every 20 ms.
 const MAX_WAKEUPS_PER_S: u128 = 75;
 const WINDOW: Duration = Duration::from_secs(1);
 /// An election or the start can disturb a measurement, so it is repeated up to this many times.

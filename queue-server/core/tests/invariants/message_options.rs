@@ -214,7 +214,7 @@ fn keys_migrate_and_are_refused_until_all_have_arrived() {
             local.receive(queue, 1, 1_000);
         }
         let (mut remote, queue) = migrate(&mut local);
-        assert_eq!(holder(&mut remote, queue), Some(id).filter(|_| !is_leased));
+        assert_eq!(holder(&mut remote, queue), if is_leased { None } else { Some(id) });
         remote.send_messages(queue, vec![with_mode(UniqueMode::Replace, message("y", 0))]);
         assert_eq!(remote.counts(queue), (1, is_leased.into(), 0));
     }

@@ -10,7 +10,7 @@
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tercet_proto::queue::v1::{Message, ReceiveRequest};
 use tercet_queue_core::is_fifo;
 

@@ -180,7 +180,7 @@ pub(super) fn attributes_md5(attributes: &[MessageAttribute]) -> Option<String> 
         md5.update([if is_binary(attribute) { BINARY_TRANSPORT } else { STRING_TRANSPORT }]);
         add_with_length(&mut md5, &attribute.value);
     }
-    Some(format!("{:x}", md5.finalize()))
+    Some(const_hex::encode(md5.finalize()))
 }
 
 fn add_with_length(md5: &mut Md5, bytes: &[u8]) {

@@ -160,6 +160,7 @@ impl Sqs {
     /// Returns the request as `Ok` if it is an unsigned query of this API, and as `Err` if it is
     /// for CMQ or another protocol. For the path `/`, only the body shows the difference, so it is
     /// read here.
+    #[expect(clippy::result_large_err, reason = "the error is the request, as large as the result")]
     pub(super) async fn recognize_unsigned(
         &self,
         connection: &HttpConnection,

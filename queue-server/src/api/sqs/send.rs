@@ -259,7 +259,7 @@ impl SqsCall<'_> {
             }
             message.dedup_id = match dedup_id {
                 Some(id) => id.to_owned(),
-                None => format!("{:x}", Sha256::digest(&message.body)),
+                None => const_hex::encode(Sha256::digest(&message.body)),
             };
             message.group = group;
         } else {

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::time::{Duration, UNIX_EPOCH};
 
 use axum::http::request::Parts;
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use sha2::digest::Output;
 use sha2::{Digest as _, Sha256};
@@ -209,13 +209,13 @@ impl<'a> SigV4<'a> {
             text.push('\n');
         }
         text.extend(["\n", self.signed_headers, "\n"]);
-        let _ = write!(text, "{body_hash:x}");
+        let _ = write!(text, "{}", const_hex::display(&body_hash));
 
         let request_hash = Sha256::digest(&text);
         // The string to sign reuses the buffer of the canonical request.
         text.clear();
         text.extend([ALGORITHM, "\n", self.timestamp, "\n", self.scope, "\n"]);
-        let _ = write!(text, "{request_hash:x}");
+        let _ = write!(text, "{}", const_hex::display(&request_hash));
         text
     }
 
@@ -256,7 +256,7 @@ pub(super) fn check_time(signed_s: u64, now_s: u64) -> SqsResult<()> {
 
 #[cfg(test)]
 pub(super) fn signature_of(string_to_sign: &str, key: &SigningKey) -> String {
-    format!("{:x}", key.sign(string_to_sign))
+    const_hex::encode(key.sign(string_to_sign))
 }
 
 /// The parameters of the query without the signature, encoded and sorted.

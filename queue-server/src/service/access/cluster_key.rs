@@ -42,7 +42,7 @@ impl ClusterKey {
         let key =
             UnboundKey::new(&AES_256_GCM, &derive("key\n", text)).expect("a hash has 256 bits");
         Self {
-            fingerprint: format!("{:.8x}", derive("fingerprint\n", text)),
+            fingerprint: const_hex::encode(&derive("fingerprint\n", text)[..4]),
             cipher: LessSafeKey::new(key),
         }
     }

@@ -5,7 +5,7 @@
 //!
 //! A secret is returned only once, in the reply to the call that generated it.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::distr::Alphanumeric;
 use tercet_machine::TimestampMs;
 use tercet_proto::admin::v1::*;

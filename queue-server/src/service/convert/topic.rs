@@ -135,7 +135,7 @@ pub(crate) fn publication(
     let MessageControls { priority, deliver_at, unique_key, unique_mode } =
         MessageControls::parse(&message.attributes, is_fifo)?;
     if content_dedup && message.dedup_id.is_empty() {
-        message.dedup_id = format!("{:x}", Sha256::digest(&message.body));
+        message.dedup_id = const_hex::encode(Sha256::digest(&message.body));
     }
 
     // Each variant of the body is stored with the attributes.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tercet_proto::controls::UNIQUE_KEY;
 use tercet_proto::queue::v1::Message;
 use tercet_queue_core::{Command, SettleAction, is_fifo};

@@ -21,7 +21,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use redpacket_client::Id;
@@ -154,7 +154,7 @@ impl SimulatedUsers {
 
         // There is one opener more than there are shares, so the last one finds the packet empty.
         let openers = shares as usize + 1;
-        let openers = chat.members.choose_multiple(rng, openers).copied().collect();
+        let openers = chat.members.sample(rng, openers).copied().collect();
         let sender = random_member(chat, rng);
         UserAction::Send { sender, packet, chat: Arc::clone(chat), openers }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use tercet_cli::cluster_dir::ClusterFile;
 use tercet_cli::error::Error;
 use tercet_cli::output;

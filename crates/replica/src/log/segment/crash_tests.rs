@@ -9,7 +9,7 @@ use std::sync::mpsc::channel;
 
 use openraft::impls::leader_id_adv::LeaderId;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tercet_machine::ShardId;
 
 use super::SegmentLog;
