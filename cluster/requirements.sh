@@ -11,18 +11,17 @@ needs_libclang=yes
 # The space that the caller's build and downloads take from nothing.
 needs_disk_gb=4
 
-# Lines for the user: what is wrong with Rust and the disk, which tools are missing, and commands beside the package manager's.
+# Lines for the user: what is wrong with Rust and the disk, which tools are missing, and commands before the package manager's.
 problems=""
 missing_tools=""
 commands_before=""
-commands_after=""
 # The packages that have the missing tools, separated by spaces.
 packages=""
 
 # Records a problem and its cure: add_problem WHAT CURE
 add_problem() { problems+="  - $1"$'\n'"      $2"$'\n'; }
 
-# Prints the version of the Rust compiler, such as 1.95.0. Fails if there is none.
+# Prints the version of the Rust compiler, such as 1.100.1. Fails if there is none.
 rust_version() { rustc -V 2>/dev/null | sed -n 's/^rustc \([0-9.]*\).*/\1/p' | grep .; }
 
 # Whether the first version of Rust is older than the second. Patch levels do not count.
@@ -38,6 +37,52 @@ check_rust() {
     elif is_older_rust "$found" "$required"; then
         add_problem "Rust is $found; Tercet needs $required or later. Run:" "$cure"
     fi
+}
+
+check_python() {
+    local required
+    [[ -n "$needs_python" ]] || return 0
+
+    required="$(<.python-version)"
+    tests/cmq/venv --fits || add_problem "Python $required with venv is missing; it runs the SDKs in the tests." \
+        "Install it, for example with \"uv python install $required\". Or put micromamba on the PATH, which gets it from conda-forge."
+}
+
+# Prints the major version of Node.js that the tests and the example shop need.
+required_node() { sed -n 's/^ *"node": ">=\([0-9]*\)"$/\1/p' tests/package.json; }
+
+# Prints the version of Node.js, such as 26.1.0. Fails if there is none.
+node_version() { node --version 2>/dev/null | sed -n 's/^v//p' | grep .; }
+
+# Whether the caller needs Node.js, and the PATH has none that is recent enough and has npm.
+lacks_node() {
+    local found
+    [[ -n "$needs_node$needs_browser" ]] || return 1
+
+    has npm && found="$(node_version)" || return 0
+    ((${found%%.*} < $(required_node)))
+}
+
+# The packages of most distributions are too old, so this names none.
+check_node() {
+    local found
+    if ! lacks_node || has_conda; then
+        return
+    fi
+
+    found="$(node_version)" || found=missing
+    add_problem "Node.js is $found; the tests and the example shop need $(required_node) or later, with npm." \
+        "Install it from https://nodejs.org/en/download. Or put micromamba on the PATH, which gets it from conda-forge."
+}
+
+# Puts the Node.js of conda-forge on the PATH, unless that of this machine fits.
+use_node() {
+    local folder
+    lacks_node || return 0
+
+    folder="$(install_from_conda "nodejs=$(required_node)")" ||
+        fail 2 "could not get Node.js $(required_node) from conda-forge; install it from https://nodejs.org/en/download"
+    PATH="$folder/bin:$PATH"
 }
 
 check_disk() {
@@ -131,7 +176,7 @@ has_cpp_compiler() { has cc && ${CXX:-c++} -std=c++20 -E -x c++ - <<<"#include <
 has_browser() { has chromium || has chromium-browser || has google-chrome; }
 
 check_packages() {
-    missing_tools="" commands_before="" commands_after="" packages=""
+    missing_tools="" commands_before="" packages=""
 
     if ! has_cpp_compiler; then
         need "a C++20 compiler and linker${CXX:+; CXX names $CXX}" "g++ libc6-dev" gcc-c++ gcc ""
@@ -143,17 +188,10 @@ check_packages() {
         need "libclang, which reads RocksDB's header; if you have it, set LIBCLANG_PATH to its folder" libclang-dev clang-devel clang llvm
     fi
 
-    if [[ -n "$needs_python" ]] && ! tests/cmq/venv --fits; then
-        need "Python 3.11 to 3.13 with venv, which runs the SDKs in the tests" "python3 python3-venv" python3.13 pyenv python@3.13
-        [[ "$(package_manager)" != pacman ]] || commands_after+="  pyenv install 3.13"$'\n'
-    fi
     if [[ -n "$needs_browser" ]]; then
         has_browser || need "Chromium, which runs the web pages in the tests" "chromium fonts-dejavu-core fonts-wqy-microhei" \
             "chromium dejavu-sans-fonts wqy-microhei-fonts" "chromium ttf-dejavu wqy-microhei" chromium
-        { has node && has npm; } || need "Node.js and npm, which drive the browser" "nodejs npm" "nodejs npm" "nodejs npm" node
         has patch || need "patch, with which tests check the patches in tests/" patch patch patch gpatch
-    elif [[ -n "$needs_node" ]]; then
-        has node || need "Node.js, which runs the example shop" nodejs nodejs nodejs node
     fi
 
     if [[ -n "$needs_browser$needs_packaging" ]]; then
@@ -192,7 +230,6 @@ exit_if_unfit() {
             log ", run:"
             printf '%s' "$commands_before" >&2
             [[ -z "$packages" ]] || log "  $(install_command)"
-            printf '%s' "$commands_after" >&2
         fi
     fi
     log $'\nThen start this command again.'

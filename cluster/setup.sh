@@ -184,6 +184,8 @@ lock_target_folder() { ! has flock || flock "$@" 8; }
 install_tools() {
     has cargo || PATH="$HOME/.cargo/bin:$PATH"
     check_rust
+    check_python
+    check_node
     check_disk
     check_packages
 
@@ -197,6 +199,7 @@ install_tools() {
     exit_if_unfit
 
     claim_target_folder
+    use_node
     [[ -z "$needs_libclang" ]] || use_libclang
     if [[ -n "${RUSTFLAGS+set}${CARGO_ENCODED_RUSTFLAGS+set}" ]]; then
         log "note: RUSTFLAGS is ignored, because it would replace the flags of .cargo/config.toml"

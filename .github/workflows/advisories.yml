@@ -17,6 +17,7 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      - run: rustup default "$(sed -n 's/^RUST=//p' deploy/toolchain.sh)"
       - run: .github/install-micromamba
       # Unlike tests/run, this fails if the database is out of reach.
       - name: Check the advisories

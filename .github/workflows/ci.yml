@@ -30,4 +30,7 @@ jobs:
             ~/.cache/tercet
             ~/.cargo/registry
           key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'tests/run') }}
+      # The runner's default compiler predates C23.
+      - run: sudo ln -s "$(command -v gcc-14)" /usr/local/bin/cc
+      - run: .github/install-toolchains
       - run: .ci/run

@@ -18,6 +18,7 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      - run: rustup default "$(sed -n 's/^RUST=//p' deploy/toolchain.sh)"
       - run: tests/fuzz/run 180
       - name: Keep the inputs, with those that failed
         if: failure()

@@ -21,5 +21,6 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      - run: rustup default "$(sed -n 's/^RUST=//p' deploy/toolchain.sh)"
       - run: cargo build --locked --package tercet
       - run: tests/smoke-test target/debug/tercet

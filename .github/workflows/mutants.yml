@@ -17,6 +17,7 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      - run: rustup default "$(sed -n 's/^RUST=//p' deploy/toolchain.sh)"
       - run: .github/install-micromamba
       # Naming the shell makes it fail on an error within a pipe.
       - shell: bash

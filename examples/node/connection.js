@@ -1,8 +1,13 @@
 // Connects to Tercet. examples/README.md explains the variables.
 
 import { readFileSync } from "node:fs";
+import { isIP } from "node:net";
+import { checkServerIdentity } from "node:tls";
 import grpc from "@grpc/grpc-js";
 import { loadSync } from "@grpc/proto-loader";
+
+const ADDRESS = process.env.QUEUE_ADDRESS ?? "127.0.0.1:7101";
+const HOST = ADDRESS.replace(/:\d+$/, "").replace(/^\[(.*)\]$/, "$1");
 
 const TEMPORARY_CODES = [
   grpc.status.UNAVAILABLE,
@@ -26,12 +31,14 @@ export function connect() {
   });
   const { Queue } = grpc.loadPackageDefinition(definition).tercet.queue.v1;
 
-  return new Queue(process.env.QUEUE_ADDRESS ?? "127.0.0.1:7101", credentials(), {
+  return new Queue(ADDRESS, credentials(), {
     "grpc.service_config": readFileSync("proto/service-config.json", "utf8"),
     // By default, large calls are not retried.
     "grpc.per_rpc_retry_buffer_size": 20 * 1024 * 1024,
     // Without pings, an idle worker would never notice that its load balancer has died.
     "grpc.keepalive_time_ms": 30_000,
+    // grpc-js would send an IP address as the server's name, which Node.js refuses.
+    ...(isIP(HOST) && { "grpc.ssl_target_name_override": "tercet.invalid" }),
   });
 }
 
@@ -43,8 +50,13 @@ function credentials() {
     return grpc.credentials.createInsecure();
   }
 
+  // The certificate must name the IP address, and not the name that is sent in its place.
+  const checkAddress = (_name, certificate) => checkServerIdentity(HOST, certificate);
+  const verification = isIP(HOST) ? { checkServerIdentity: checkAddress } : {};
+  const authority = readFileSync(`${process.env.QUEUE_CERTS}/ca.crt`);
+
   return grpc.credentials.combineChannelCredentials(
-    grpc.credentials.createSsl(readFileSync(`${process.env.QUEUE_CERTS}/ca.crt`)),
+    grpc.credentials.createSsl(authority, null, null, verification),
     grpc.credentials.createFromMetadataGenerator(addKeyPair),
   );
 }

@@ -1,6 +1,6 @@
 // Requests to the node that serves this page.
 
-import { useEffect, useRef, useState } from "./vendor/preact.js";
+import { useLayoutEffect, useRef, useState } from "./vendor/preact.js";
 
 /** @type {Record<string, string>} */
 const OUTCOMES = {
@@ -115,7 +115,8 @@ export function usePolling(load, intervalMs, dependencies = []) {
   const [state, setState] = useState({});
   const latestLoad = useRef(load);
   latestLoad.current = load;
-  useEffect(() => {
+  // A layout effect ends at once with its component, so no poll follows a sign-out.
+  useLayoutEffect(() => {
     let isStopped = false;
     let timer;
     async function poll() {

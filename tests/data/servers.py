@@ -83,7 +83,7 @@ class Servers:
     def __enter__(self):
         self.folder.mkdir(exist_ok=True)
         source = Path(__file__).with_name("preload.c")
-        subprocess.run(["cc", "-shared", "-fPIC", "-o", self.folder / "preload.so", source], check=True)
+        subprocess.run(["cc", "-std=gnu23", "-shared", "-fPIC", "-o", self.folder / "preload.so", source], check=True)
         (self.folder / "cluster.json").write_text(json.dumps(self.nodes))
         keys = {"operator": " ".join(OPERATOR), "cluster": CLUSTER_KEY, "session": SESSION_KEY}
         for name, key in keys.items():

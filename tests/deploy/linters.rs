@@ -10,6 +10,7 @@ use super::support::lint;
 const SCRIPTS: &[&str] = &[
     ".ci/run",
     ".github/install-micromamba",
+    ".github/install-toolchains",
     "cluster/cargo",
     "cluster/demo",
     "bench/peers/ledgers",

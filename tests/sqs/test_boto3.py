@@ -240,8 +240,6 @@ class Messages(Case):
         credentials = boto3.Session().get_credentials()
         SigV4QueryAuth(credentials, "sqs", "any-region").add_auth(request)
         tls = ssl.create_default_context(cafile=os.environ.get("AWS_CA_BUNDLE"))
-        # The default since Python 3.13.
-        tls.verify_flags |= ssl.VERIFY_X509_STRICT
         signed = request.prepare().url
         with urllib.request.urlopen(signed, timeout=DEADLINE_S, context=tls) as response:
             self.assertIn(b"<SendMessageResult>", response.read())

@@ -71,16 +71,17 @@ impl Machine {
 #[test]
 fn all_that_is_missing_is_named_at_once_in_the_words_of_the_system() {
     let table: [(&str, &[&str]); 5] = [
-        ("apt-get", &["install -y --no-install-recommends g++ libc6-dev make", " nodejs npm "]),
+        ("apt-get", &["install -y --no-install-recommends g++ libc6-dev make", " chromium "]),
         ("dnf", &["dnf install -y gcc-c++ make", " chromium dejavu-sans-fonts "]),
         ("pacman", &["pacman -S --needed gcc make", " chromium ttf-dejavu "]),
-        ("brew", &["brew install make", " chromium node "]),
-        ("zypper", &["use the package manager of your system", "Chromium", "Node.js"]),
+        ("brew", &["brew install make", " chromium "]),
+        ("zypper", &["use the package manager of your system", "Chromium"]),
     ];
     for (manager, expected) in table {
         let machine = Machine::new();
         machine.stub(manager, "");
-        machine.assert_advises("tests/run", &[expected, &["Rust is missing"]].concat());
+        let toolchains = ["Rust is missing", "Python 3.15 with venv", "Node.js is missing"];
+        machine.assert_advises("tests/run", &[expected, &toolchains].concat());
     }
 }
 
@@ -107,6 +108,17 @@ fn an_old_rust_and_a_full_disk_are_reported_before_anything_is_installed() {
         machine.assert_advises(script, &expected);
     }
     assert!(!machine.path(".cache").exists());
+}
+
+#[test]
+fn an_old_node_js_is_reported() {
+    let machine = Machine::new();
+    machine.stub("node", "v18.20.4");
+    machine.stub("npm", "");
+
+    for script in ["cluster/demo --keep", "tests/run"] {
+        machine.assert_advises(script, &["Node.js is 18.20.4", "need 26 or later"]);
+    }
 }
 
 #[test]

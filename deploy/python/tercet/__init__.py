@@ -3,8 +3,6 @@
 The generated gRPC client is in `tercet.queue.v1` and `tercet.admin.v1`. It needs the extra `grpc`.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import os
@@ -12,6 +10,7 @@ import subprocess
 import tempfile
 from datetime import datetime, timedelta
 from importlib import metadata
+from typing import Self
 from urllib.parse import urlsplit
 
 __all__ = ["Server", "find_program"]
@@ -112,7 +111,7 @@ class Server:
             connection.close()
         if "error" in answer:
             raise RuntimeError(answer["error"])
-        return datetime.fromisoformat(answer["now"].replace("Z", "+00:00"))
+        return datetime.fromisoformat(answer["now"])
 
     def stop(self) -> None:
         """Stops the server, which deletes its data."""
@@ -125,7 +124,7 @@ class Server:
             except subprocess.TimeoutExpired:
                 self._process.kill()
 
-    def __enter__(self) -> Server:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

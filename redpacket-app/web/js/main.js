@@ -68,7 +68,8 @@ function SignedIn({ session }) {
   const [name, ...args] = parseRoute(hash);
   // The stream stays with the last chat, to which most users return.
   const chat = (name === "chat" && args[0]) || state.userState.value?.timelineChat || "";
-  useEffect(() => subscribeToState(session, chat), [session.token, chat]);
+  // A layout effect ends at once with its component, so no event follows a sign-out.
+  useLayoutEffect(() => subscribeToState(session, chat), [session.token, chat]);
   useConfirmation(session.user);
   const payment = useStore(state.activePayment);
   return html`
