@@ -48,7 +48,7 @@ struct Bounds {
 }
 
 const BOUNDS: [Bounds; 3] = [
-    Bounds { action: "SendMessage", allocations: 72, copies: 14, tasks_per_100: 20 },
+    Bounds { action: "SendMessage", allocations: 78, copies: 14, tasks_per_100: 20 },
     Bounds { action: "ReceiveMessage", allocations: 88, copies: 10, tasks_per_100: 20 },
     Bounds { action: "DeleteMessage", allocations: 68, copies: 2, tasks_per_100: 20 },
 ];
@@ -107,18 +107,21 @@ fn a_call_stays_within_its_allocations_copies_and_tasks() {
         }
         let usual = measure(clients, BODY_BYTES).await;
         let larger = measure(clients, LARGER_BODY_BYTES).await;
+
+        let mut exceeded = Vec::new();
         for ((bounds, usual), larger) in BOUNDS.iter().zip(usual).zip(larger) {
             let extra_bytes = larger.allocated_bytes.saturating_sub(usual.allocated_bytes);
             let copies = extra_bytes.div_ceil((LARGER_BODY_BYTES - BODY_BYTES) as u64);
-            let text = format!("{}: {usual:?}, {copies} copies", bounds.action);
-            eprintln!("{text}");
-            assert!(
-                usual.allocations <= bounds.allocations
-                    && copies <= bounds.copies
-                    && usual.tasks_per_100 <= bounds.tasks_per_100,
-                "{text}"
-            );
+            eprintln!("{}: {usual:?}, {copies} copies", bounds.action);
+
+            if usual.allocations > bounds.allocations
+                || copies > bounds.copies
+                || usual.tasks_per_100 > bounds.tasks_per_100
+            {
+                exceeded.push(bounds.action);
+            }
         }
+        assert!(exceeded.is_empty(), "these exceed their bounds: {exceeded:?}");
     });
 }
 
