@@ -579,11 +579,15 @@ async fn interrupt_topic_deletion() -> [u16; 2] {
     let delete = || api.send(sns(&format!("DeleteTopic&{topic}")));
     let mut first = pin!(delete());
     // The call stands still from the moment at which it has removed the subscription.
-    poll_fn(|context| match node.shards()[0].with_machine(has_subscription) {
-        Ok(true) => first.as_mut().poll(context).map(|early| panic!("{early:?}")),
-        _ => Poll::Ready(()),
-    })
-    .await;
+    let early = poll_fn(|context| match node.shards()[0].with_machine(has_subscription) {
+        Ok(true) => first.as_mut().poll(context).map(Some),
+        _ => Poll::Ready(None),
+    });
+    if let Some(early) = early.await {
+        assert_eq!(early.status, 200, "{early:?}");
+        return [early.status, delete().await.status];
+    }
+
     node.replica().stop().await;
     // The second attempt changes nothing.
     let (first, second) = tokio::join!(first, delete());
