@@ -6,6 +6,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use tercet_admin::hex::to_hex;
 use tercet_net::{AUTHORITY_FILE, CERTIFICATE_FILE, CertName, KEY_FILE};
 use tercet_tls::{WebCertificateError, check_web_certificate};
 use toml::{Table, Value};
@@ -246,7 +247,7 @@ impl Renderer<'_> {
         let authorization = format!("Bearer {}", self.secret(METRICS_TOKEN_FILE)?.trim());
         let mut config = HAPROXY_TEMPLATE
             .replace("@EXPIRY@", &expiry_s.to_string())
-            .replace("@TOKEN_HASH@", &const_hex::encode_upper(Sha256::digest(authorization)))
+            .replace("@TOKEN_HASH@", &to_hex(&Sha256::digest(authorization)).to_uppercase())
             + &lines(servers);
 
         if server.kind == NodeKind::Queue {

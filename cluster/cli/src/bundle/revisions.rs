@@ -11,6 +11,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use sha2::{Digest as _, Sha256};
+use tercet_admin::hex::to_hex;
 
 use super::render::to_toml;
 use crate::cert::authority::replace_file;
@@ -28,7 +29,7 @@ pub(super) type Revisions = BTreeMap<String, Vec<String>>;
 /// Adds a revision to the list in `folder`, unless the last one has this content. Returns the list.
 pub(super) fn record(folder: &Path, content: &str) -> Result<Vec<String>, Error> {
     let mut list: Vec<String> = read_if_present(folder)?.lines().map(str::to_owned).collect();
-    let mut hash = const_hex::encode(Sha256::digest(content));
+    let mut hash = to_hex(&Sha256::digest(content));
     hash.truncate(HASH_DIGITS);
 
     if list.last().is_none_or(|last| !last.ends_with(&hash)) {

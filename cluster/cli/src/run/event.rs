@@ -10,6 +10,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use md5::{Digest as _, Md5};
 use serde_json::{Value, json};
+use tercet_admin::hex::to_hex;
 use tercet_client::{Message, MessageAttribute};
 use tercet_proto::sqs::{Source, arn, is_binary, system_attributes};
 
@@ -27,7 +28,7 @@ fn record(source: Source<'_>, message: &Message) -> Value {
     json!({
         "messageId": message.message_id,
         "receiptHandle": message.receipt,
-        "md5OfBody": const_hex::encode(Md5::digest(body.as_bytes())),
+        "md5OfBody": to_hex(&Md5::digest(body.as_bytes())),
         "body": body,
         "attributes": system_attributes(source, message).collect::<BTreeMap<_, _>>(),
         "messageAttributes": attributes.collect::<BTreeMap<_, _>>(),
