@@ -11,6 +11,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use openraft::ReadPolicy;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::errors::Fatal;
 use tercet_machine::{Command, Machine, RequestId, SystemCommand};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -65,10 +66,12 @@ async fn maintain<M: Machine>(shard: &RaftGroup<M>, retention: &mut Retention) {
             () = pause => false,
             changed = metrics.changed() => changed.is_err(),
         };
-        if shard.0.leadership.has_failed(&shard.0.raft)
-            || shard.0.proposals.is_closed()
-            || has_stopped
-        {
+        if shard.0.leadership.has_failed(&shard.0.raft) || shard.0.proposals.is_closed() {
+            return;
+        }
+        if has_stopped {
+            // If Raft's own task has panicked, its metrics still say that it runs.
+            shard.0.leadership.report_fatal(&Fatal::Stopped);
             return;
         }
 

@@ -199,6 +199,13 @@ impl<M: Machine> SimulatedCluster<M> {
         }
     }
 
+    /// Makes a node's Raft panic at its next write of the log, as a bug would.
+    pub fn panic_on_next_write(&self, node: u64) {
+        if let Some(node) = self.nodes.get(&node) {
+            node.disk.panic_on_next_write();
+        }
+    }
+
     /// Makes every commit to a node's row store fail until [`Self::repair_disk`].
     pub fn fail_row_writes(&self, node: u64) {
         if let Some(node) = self.nodes.get(&node) {

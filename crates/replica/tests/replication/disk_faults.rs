@@ -29,11 +29,12 @@ async fn wait_for_failure(cluster: &Cluster, node: u64) -> String {
 #[tokio::test(start_paused = true)]
 async fn failed_fsync_or_commit_stops_only_that_node() {
     // The case, the fault, whether it hits the leader, and the expected error text.
-    let table: [(&str, InjectFault, bool, &str); 4] = [
+    let table: [(&str, InjectFault, bool, &str); 5] = [
         ("fsync of the leader", Cluster::fail_log_writes, true, "fsync failed"),
         ("fsync of a follower", Cluster::fail_log_writes, false, "fsync failed"),
         ("rows of the leader", Cluster::fail_row_writes, true, "write failed"),
         ("rows of a follower", Cluster::fail_row_writes, false, "write failed"),
+        ("panic of a follower's Raft", Cluster::panic_on_next_write, false, "raft stopped"),
     ];
     for (what, inject_fault, is_leader, expected) in table {
         let cluster = Cluster::start(11, 3).await.expect("the cluster starts");
