@@ -8,16 +8,17 @@ use std::sync::mpsc::channel;
 
 use bytes::Bytes;
 use openraft::impls::leader_id_adv::LeaderId;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tercet_machine::{BodyRef, FeatureLevel, Layout as _, RequestId, ShardId};
 
 use crate::cluster_id::ClusterId;
 use crate::codec;
+use crate::limits::MAX_TERM;
 use crate::log::{LogEngine, LogJob, LogOp, SegmentLog, ShardLog};
 use crate::net::{Hello, MembershipInfo, ProposeResponse, Request};
-use crate::raft_types::{Config, Entry, LogId, Payload, Vote};
+use crate::raft_types::{Config, Entry, LogId, Payload, SnapshotMeta, Vote};
 use crate::state::{Position, SnapshotFile};
 
 const DECODE_ROUNDS: u64 = 20_000;
@@ -134,6 +135,33 @@ fn decoders_never_panic() {
         let _ = MembershipInfo::from_bytes(&bytes);
     }
     assert!(decoded > DECODE_ROUNDS / 100, "too few mutated messages decode");
+}
+
+/// Raft stores a higher term, and panics in each campaign once it cannot add one to it.
+#[test]
+fn a_term_that_leaves_no_room_for_elections_is_refused() {
+    for (term, is_accepted) in
+        [(3, true), (MAX_TERM, true), (MAX_TERM + 1, false), (u64::MAX, false)]
+    {
+        let vote = Vote::new_committed(term, 1);
+        let append = AppendEntriesRequest::<Config> {
+            vote,
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        let requests = [
+            Request::Vote(VoteRequest::new(vote, None)),
+            Request::PreVote(VoteRequest::new(vote, None)),
+            Request::TransferLeader(TransferLeaderRequest::new(vote, 2, None)),
+            Request::Append(append),
+            Request::SnapshotInstall { id: 4, vote, meta: SnapshotMeta::default() },
+        ];
+
+        for request in requests {
+            assert_eq!(Request::decode(request.encode(SHARD)).is_ok(), is_accepted, "{request:?}");
+        }
+    }
 }
 
 #[test]

@@ -15,6 +15,9 @@ pub const MAX_MEMBERS: usize = 512;
 pub const MIN_REPLICAS: usize = 3;
 /// Bytes of a node's address.
 pub const MAX_NODE_ADDRESS_BYTES: usize = 256;
+/// The highest Raft term that a peer may send. Elections never reach it. Raft would store any term,
+/// and panics in a campaign if it cannot add one.
+pub const MAX_TERM: u64 = u64::MAX / 2;
 /// Bytes of entries in one append request. A larger entry is sent alone. Requests are pipelined.
 pub const MAX_APPEND_BYTES: usize = 128 * 1024;
 /// Bytes of one message of the replication protocol.

@@ -23,6 +23,7 @@ use crate::cluster_clock::ClockReport;
 use crate::cluster_id::ClusterId;
 use crate::codec;
 use crate::disk_health::DiskHealth;
+use crate::limits::MAX_TERM;
 use crate::raft_types::{Config, LogId, SnapshotMeta, Vote};
 use crate::state::SnapshotFile;
 
@@ -378,7 +379,7 @@ impl Request {
             kind::VOTE => Self::Vote(read_vote_request(&mut input)?),
             kind::PRE_VOTE => Self::PreVote(read_vote_request(&mut input)?),
             kind::TRANSFER_LEADER => {
-                let from = codec::read_vote(&mut input)?;
+                let from = read_vote(&mut input)?;
                 let to = input.u64()?;
                 let last_log_id = codec::read_optional_log_id(&mut input)?;
                 Self::TransferLeader(TransferLeaderRequest::new(from, to, last_log_id))
@@ -400,7 +401,7 @@ impl Request {
             }
             kind::SNAPSHOT_INSTALL => Self::SnapshotInstall {
                 id: input.u64()?,
-                vote: codec::read_vote(&mut input)?,
+                vote: read_vote(&mut input)?,
                 meta: codec::read_snapshot_meta(&mut input)?,
             },
             kind::PROPOSE => Self::Propose {
@@ -435,6 +436,15 @@ impl Request {
     }
 }
 
+/// Reads a peer's vote, which Raft may adopt.
+fn read_vote(input: &mut Reader) -> Result<Vote, DecodeError> {
+    let vote = codec::read_vote(input)?;
+    if vote.leader_id.term > MAX_TERM {
+        return Err(DecodeError::Invalid("term"));
+    }
+    Ok(vote)
+}
+
 fn write_vote_request(out: &mut Writer, kind: u8, request: &VoteRequest<Config>) {
     out.u8(kind);
     codec::write_vote(out, &request.vote);
@@ -447,10 +457,9 @@ fn write_vote_request(out: &mut Writer, kind: u8, request: &VoteRequest<Config>)
 }
 
 fn read_vote_request(input: &mut Reader) -> Result<VoteRequest<Config>, DecodeError> {
-    let mut request =
-        VoteRequest::new(codec::read_vote(input)?, codec::read_optional_log_id(input)?);
+    let mut request = VoteRequest::new(read_vote(input)?, codec::read_optional_log_id(input)?);
     if input.bool()? {
-        request.leadership_transfer_from = Some(codec::read_vote(input)?);
+        request.leadership_transfer_from = Some(read_vote(input)?);
     }
     Ok(request)
 }
@@ -472,7 +481,7 @@ fn write_append(writer: &mut VectoredWriter, append: &AppendEntriesRequest<Confi
 }
 
 fn read_append(input: &mut Reader) -> Result<AppendEntriesRequest<Config>, DecodeError> {
-    let vote = codec::read_vote(input)?;
+    let vote = read_vote(input)?;
     let prev_log_id = codec::read_optional_log_id(input)?;
     let leader_commit = codec::read_optional_log_id(input)?;
 
@@ -501,7 +510,7 @@ pub(crate) fn write_vote_response(response: &VoteResponse<Config>) -> Bytes {
 
 pub(crate) fn read_vote_response(body: Bytes) -> Result<VoteResponse<Config>, DecodeError> {
     let mut input = Reader::new(body);
-    let vote = codec::read_vote(&mut input)?;
+    let vote = read_vote(&mut input)?;
     let is_granted = input.bool()?;
     let last_log_id = codec::read_optional_log_id(&mut input)?;
     Ok(VoteResponse::new(vote, last_log_id, is_granted))
@@ -535,7 +544,7 @@ pub(crate) fn read_append_result(body: Bytes) -> Result<AppendResult, DecodeErro
     Ok(match input.u8()? {
         0 => Ok(codec::read_optional_log_id(&mut input)?),
         1 => Err(AppendError::Conflict { log_id: codec::read_log_id(&mut input)?, hint: None }),
-        2 => Err(AppendError::HigherVote(codec::read_vote(&mut input)?)),
+        2 => Err(AppendError::HigherVote(read_vote(&mut input)?)),
         tag => return Err(DecodeError::Unknown { what: "append result", tag }),
     })
 }
@@ -562,7 +571,7 @@ pub(crate) fn write_install_response(vote: &Vote) -> Bytes {
 }
 
 pub(crate) fn read_install_response(body: Bytes) -> Result<Vote, DecodeError> {
-    codec::read_vote(&mut Reader::new(body))
+    read_vote(&mut Reader::new(body))
 }
 
 /// The first byte of a response. After an error, the rest is the error's text.
