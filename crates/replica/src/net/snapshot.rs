@@ -11,7 +11,7 @@ use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 use tercet_machine::{Layout as _, ShardId, Writer};
 use tercet_runtime::{run_blocking, run_in_place};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::message::{
     Request, read_install_response, read_snapshot_progress, write_snapshot_progress,
@@ -26,6 +26,8 @@ use crate::state::{Position, SnapshotData, SnapshotFile, SnapshotReader, Snapsho
 /// The shortest timeout of the last step. An installation opens a database and loads a state
 /// machine, so it may take longer than a chunk.
 const MIN_INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest pause after a failed transfer. In this time the log's retention runs at least once.
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// A snapshot that is being received.
 pub(crate) struct IncomingSnapshot {
@@ -160,6 +162,24 @@ pub(crate) async fn send_snapshot(
     // skipped while the receiver is down.
     to.check_reachable(time_limit).await?;
 
+    let began = Instant::now();
+    let sent = transfer(to, vote, snapshot, time_limit).await;
+
+    // An open snapshot pins the log, and Raft retries at once. Without a pause, a receiver with a
+    // full or hanging disk would keep this node from ever purging its log.
+    if sent.is_err() {
+        sleep(began.elapsed().min(MAX_RETRY_PAUSE)).await;
+    }
+    sent
+}
+
+/// Opens the snapshot, sends it, and closes it again.
+async fn transfer(
+    to: &SnapshotRecipient<'_>,
+    vote: Vote,
+    snapshot: Snapshot<SnapshotData>,
+    time_limit: Duration,
+) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
     let Snapshot { meta, snapshot } = snapshot;
     let opened = run_blocking(move || snapshot.open()).await.map_err(network_error)?;
     let reader = opened.map_err(network_error)?;
@@ -239,6 +259,7 @@ fn network_error(error: impl std::fmt::Display) -> StreamingError<Config> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::pin::pin;
 
     use futures::future::BoxFuture;
     use futures::stream::BoxStream;
@@ -307,6 +328,52 @@ mod tests {
             let sent = send_snapshot(&to, vote, snapshot, Duration::from_secs(30)).await;
             assert_eq!(sent.is_ok(), is_installed, "{sent:?}");
         }
+    }
+
+    /// A receiver whose disk hangs. It is reachable, and answers no offer.
+    struct HangingTransport;
+
+    impl Transport for HangingTransport {
+        fn call(
+            &self,
+            _: ConnectionClass,
+            _: &str,
+            request: Bytes,
+        ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+            match Request::decode(request).expect("a request").1 {
+                Request::MembershipInfo => Box::pin(std::future::ready(Ok(Bytes::new()))),
+                _ => Box::pin(std::future::pending()),
+            }
+        }
+
+        fn stream(
+            &self,
+            _: ConnectionClass,
+            _: &str,
+            _: BoxStream<'static, VectoredMessage>,
+        ) -> BoxFuture<'static, Result<ResponseStream, TransportError>> {
+            Box::pin(std::future::pending())
+        }
+
+        fn wait_until_gone(&self, _: &str) -> BoxFuture<'static, ()> {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn snapshot_stays_closed_for_a_while_after_a_failed_attempt() {
+        let time_limit = Duration::from_secs(10);
+        let file = Bytes::from(vec![7; 10]);
+        let snapshot = SnapshotData::of_memory(BTreeMap::from([("a".into(), file.clone())]));
+        let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot };
+        let transport = &HangingTransport;
+        let to = SnapshotRecipient { shard: ShardId(1), transport, address: "peer:1" };
+        let mut attempt = pin!(send_snapshot(&to, Vote::new_committed(1, 1), snapshot, time_limit));
+
+        let early = timeout(time_limit + Duration::from_secs(1), &mut attempt).await;
+        assert!(early.is_err(), "Raft would open the snapshot again at once");
+        assert!(file.is_unique(), "the snapshot is still open");
+        attempt.await.expect_err("the receiver has not answered");
     }
 
     #[test]
