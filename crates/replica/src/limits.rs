@@ -268,7 +268,8 @@ pub(crate) fn max_append_bytes() -> usize {
 }
 
 /// [`LOG_ENTRIES_KEPT`], which a simulation may shrink.
-pub(crate) fn log_entries_kept() -> u64 {
+#[must_use]
+pub fn log_entries_kept() -> u64 {
     shrinkable("LOG_ENTRIES_KEPT", LOG_ENTRIES_KEPT, 40)
 }
 

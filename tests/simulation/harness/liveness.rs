@@ -10,13 +10,17 @@
 //! | slow failure | any other call fails quickly |
 //! | false readiness | a node that serves no unit is not ready |
 //! | false health | if calls keep failing, health names their node or their shard |
+//! | long log | a healthy leader purges its log, whatever its followers do |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use tercet_machine::ShardId;
+use tercet_replica::limits::{MAX_LOG_RETENTION_FACTOR, log_entries_kept};
 use tokio::time::{sleep, timeout};
 
+use super::admin::ClusterStatus;
 use super::cluster::Cluster;
 use super::connectivity::Connectivity;
 use super::server::Server;
@@ -72,6 +76,7 @@ pub(crate) async fn check_progress(cluster: &Cluster, probe: &impl Probe) -> Pro
     let faults = cluster.faults();
     let mut nodes = cluster.members();
     nodes.retain(|node| faults.is_answering(*node));
+    let log_ends = log_ends(cluster);
     let recover_and_probe = async || {
         if cluster.world.fault_count.get() > 0 || !cluster.plan.changes.is_empty() {
             // An election takes several round trips, which count between continents.
@@ -106,7 +111,50 @@ pub(crate) async fn check_progress(cluster: &Cluster, probe: &impl Probe) -> Pro
             check_node(cluster, &connectivity, result);
         }
     }
+    if cluster.world.has_had_faults() {
+        check_log_lengths(cluster, &log_ends, &before);
+    }
     Progress { connectivity, results }
+}
+
+/// Where the log of a replica ended when the faults were frozen.
+struct LogEnd {
+    node: u64,
+    shard: u32,
+    next_index: u64,
+}
+
+fn log_ends(cluster: &Cluster) -> Vec<LogEnd> {
+    let mut ends = Vec::new();
+    for node in cluster.nodes() {
+        for shard in (1..=cluster.plan.units).flat_map(|unit| cluster.plan.shards_of(unit)) {
+            if let Some(indexes) = node.disk.log_indexes(ShardId(shard)) {
+                ends.push(LogEnd { node: node.id, shard, next_index: indexes.end });
+            }
+        }
+    }
+    ends
+}
+
+/// Only entries from before the recovery time count, because a purge takes some seconds.
+fn check_log_lengths(cluster: &Cluster, log_ends: &[LogEnd], status: &ClusterStatus) {
+    let max_entries = log_entries_kept() * MAX_LOG_RETENTION_FACTOR;
+
+    for &LogEnd { node, shard, next_index } in log_ends {
+        let Some((leader, replica)) = status.leader(shard) else { continue };
+        let has_sick_disk = cluster.faults().disk_fault(node).is_some();
+        if leader != node || has_sick_disk || !replica.halted.is_empty() {
+            continue;
+        }
+
+        let Some(indexes) = cluster.node(node).disk.log_indexes(ShardId(shard)) else { continue };
+        let old_entries = next_index.min(replica.applied_index).saturating_sub(indexes.start);
+        if old_entries > max_entries {
+            cluster.world.report(format!(
+                "long log: node {node} keeps {old_entries} old entries of shard {shard}"
+            ));
+        }
+    }
 }
 
 /// A node learns of a broken link when it uses it. Never ends.

@@ -10,6 +10,8 @@ use tercet_proto::queue::v1::{ListQueuesRequest, ListTopicsRequest};
 use tercet_replica::simulation::DiskFault;
 use tokio::time::{sleep, timeout};
 
+use super::plan::{Feature, Plan};
+use super::run::run_plan;
 use super::sdk::Sdk;
 use crate::harness::cluster::Cluster;
 use crate::harness::liveness::RECOVERY_TIME;
@@ -134,6 +136,22 @@ fn a_snapshot_with_large_bodies_passes_a_slow_link() {
         cluster.check_ready(lagging).await.expect("it has had three times the time");
         Summary::default()
     });
+    assert!(report.violations.is_empty(), "{report}");
+}
+
+#[test]
+fn the_leader_purges_its_log_although_the_disk_of_a_follower_hangs() {
+    let hang = async |cluster: &Cluster| {
+        let [leader, _, follower] = voters(cluster, 1).await;
+        create(QUEUE).await;
+        cluster.inject(Fault::Disk { node: follower, fault: DiskFault::Hanging });
+
+        for _ in 0..300 {
+            send(leader, QUEUE, 1).await.expect("a majority runs");
+        }
+    };
+
+    let report = run_plan(Plan::quiet(1, Feature::Fifo), keep_logs_short, hang);
     assert!(report.violations.is_empty(), "{report}");
 }
 

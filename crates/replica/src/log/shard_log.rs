@@ -62,8 +62,8 @@ pub(crate) struct ShardLog {
     sync: Arc<watch::Sender<SyncState>>,
     /// The index of the last appended entry, for readers that must not wait for the lock.
     last_index: Arc<AtomicU64>,
-    /// See [`Self::purge_limit`].
-    purge_limit: Arc<AtomicU64>,
+    /// See [`Self::announce_purge_limit`].
+    purge_limit: watch::Sender<u64>,
     /// Where damaged entries are read from.
     pub(super) remote: Arc<Mutex<Option<Arc<dyn RemoteLog>>>>,
     read_buffer: ReadBuffer,
@@ -100,7 +100,7 @@ impl ShardLog {
             shared: Arc::new(Mutex::new(shared)),
             sync: Arc::new(watch::Sender::new(sync)),
             last_index: Arc::new(AtomicU64::new(last.unwrap_or(0))),
-            purge_limit: Arc::default(),
+            purge_limit: watch::Sender::default(),
             remote: Arc::default(),
             read_buffer: ReadBuffer::new(&cache_budget),
         })
@@ -116,10 +116,15 @@ impl ShardLog {
         Arc::clone(&self.last_index)
     }
 
-    /// The index up to which entries are purged without waiting for slow followers. A follower that
-    /// lacks one of these entries gets a snapshot, even if the entry is not purged yet.
-    pub(crate) fn purge_limit(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.purge_limit)
+    /// Announces that the entries up to `index` are to be purged without waiting for slow followers.
+    /// A follower that lacks one of them gets a snapshot.
+    pub(crate) fn announce_purge_limit(&self, index: u64) {
+        self.purge_limit.send_replace(index);
+    }
+
+    /// Receives each call of [`Self::announce_purge_limit`].
+    pub(crate) fn watch_purge_limit(&self) -> watch::Receiver<u64> {
+        self.purge_limit.subscribe()
     }
 
     /// Reads a message body, which is a part of an entry's payload. The caller must verify its
@@ -333,7 +338,6 @@ impl ShardLog {
         self.shared.lock().tail.truncate_after(None);
         self.sync.send_modify(|sync| sync.synced = None);
         self.last_index.store(0, Ordering::Relaxed);
-        self.purge_limit.store(0, Ordering::Relaxed);
         Ok(())
     }
 

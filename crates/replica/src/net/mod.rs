@@ -19,6 +19,7 @@ mod message;
 mod multiplexer;
 mod peer;
 mod peer_identity;
+mod purge_limit;
 mod router;
 mod service;
 mod snapshot;

@@ -18,6 +18,7 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tercet_machine::{DecodeError, ShardId};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::catch_up::{AppendInfo, CatchUpThrottle, StreamThrottle};
@@ -27,6 +28,7 @@ use super::heartbeat_sender::HeartbeatSender;
 use super::message::{
     AppendResult, Request, read_append_result, read_response, read_vote_response,
 };
+use super::purge_limit::end_behind_purge_limit;
 use super::snapshot::{SnapshotRecipient, send_snapshot};
 use super::transport::{ConnectionClass, Transport, TransportError, call};
 use crate::codec;
@@ -44,7 +46,7 @@ pub(crate) struct Peers {
     /// The last index of this node's log.
     pub last_index: Arc<AtomicU64>,
     /// Entries up to this index are purged even if a slow follower still needs them.
-    pub purge_limit: Arc<AtomicU64>,
+    pub purge_limit: watch::Receiver<u64>,
     pub catch_up: Arc<CatchUpThrottle>,
     pub heartbeat_acks: Arc<HeartbeatAcks>,
     pub heartbeat_timeout: Duration,
@@ -66,7 +68,7 @@ impl Peers {
             address: node.addr.clone(),
             transport: Arc::clone(&self.transport),
             last_index: Arc::clone(&self.last_index),
-            purge_limit: Arc::clone(&self.purge_limit),
+            purge_limit: self.purge_limit.clone(),
             catch_up: Arc::clone(&self.catch_up),
             heartbeat_sender: Arc::new(heartbeat_sender),
             heartbeat_acks: Arc::clone(&self.heartbeat_acks),
@@ -98,7 +100,7 @@ pub(crate) struct Peer {
     address: String,
     transport: Arc<dyn Transport>,
     last_index: Arc<AtomicU64>,
-    purge_limit: Arc<AtomicU64>,
+    purge_limit: watch::Receiver<u64>,
     catch_up: Arc<CatchUpThrottle>,
     heartbeat_sender: Arc<HeartbeatSender>,
     heartbeat_acks: Arc<HeartbeatAcks>,
@@ -151,28 +153,13 @@ impl Peer {
     }
 }
 
-/// Decodes a response on an append stream, and checks it with [`check_purge_limit`].
+/// Decodes a response on an append stream.
 fn read_append_response(
     response: Result<Bytes, TransportError>,
-    purge_limit: u64,
 ) -> Result<AppendResult, RPCError<Config>> {
     let response = response.map_err(|error| rpc_error(&error))?;
     let body = read_response(response).map_err(|error| network_error(error.to_string()))?;
-    let result = read_append_result(body).map_err(bad_response)?;
-    check_purge_limit(result, purge_limit)
-}
-
-/// Fails for a follower that is behind `purge_limit`, which ends its append stream. Raft then
-/// purges the log and sends the follower a snapshot.
-fn check_purge_limit(
-    response: AppendResult,
-    purge_limit: u64,
-) -> Result<AppendResult, RPCError<Config>> {
-    let is_too_far_behind = matches!(&response, Ok(Some(matched)) if matched.index < purge_limit);
-    if is_too_far_behind {
-        return Err(network_error("the follower is too far behind".to_owned()));
-    }
-    Ok(response)
+    read_append_result(body).map_err(bad_response)
 }
 
 /// Whether a request is empty although committed entries follow its position. openraft makes such
@@ -220,7 +207,6 @@ impl RaftNetworkV2<Config> for Peer {
         let shard = self.shard;
         let last_index = Arc::clone(&self.last_index);
         let throttle = StreamThrottle::new(Arc::clone(&self.catch_up));
-        let purge_limit = Arc::clone(&self.purge_limit);
 
         Box::pin(async move {
             // The stream is opened only after the first request has arrived. openraft's backoff
@@ -236,9 +222,7 @@ impl RaftNetworkV2<Config> for Peer {
                 return Ok(futures::stream::iter([Ok(response)]).boxed());
             }
 
-            // The purge limit applies only to streams that start with entries. A follower that is
-            // receiving a snapshot still gets commit notifications, which must not fail.
-            let has_entries = first.as_ref().is_some_and(|first| !first.entries.is_empty());
+            let prev_log_id = first.as_ref().and_then(|first| first.prev_log_id);
             // The first request is always sent, because it may be a probe.
             let later = input.take_while(|append| ready(!lacks_purged_entries(append)));
             let requests = coalesce_commits(futures::stream::iter(first).chain(later));
@@ -259,11 +243,8 @@ impl RaftNetworkV2<Config> for Peer {
             let opened = self.transport.stream(self.class, &self.address, messages);
             let responses = opened.await.map_err(|error| rpc_error(&error))?;
 
-            let results = responses.map(move |response| {
-                let purge_limit = if has_entries { purge_limit.load(Ordering::Relaxed) } else { 0 };
-                read_append_response(response, purge_limit)
-            });
-            Ok(results.boxed())
+            let results = responses.map(read_append_response);
+            Ok(end_behind_purge_limit(results, prev_log_id, self.purge_limit.clone()).boxed())
         })
     }
 
@@ -385,7 +366,7 @@ mod tests {
             shard: ShardId(1),
             transport: Arc::new(AcceptingFollower),
             last_index: Arc::default(),
-            purge_limit: Arc::default(),
+            purge_limit: watch::channel(0).1,
             catch_up: Arc::default(),
             heartbeat_acks: Arc::default(),
             heartbeat_timeout: RETRY_PAUSE,
@@ -406,19 +387,5 @@ mod tests {
             let responses = peer.stream_append(requests.boxed(), RPCOption::new(RETRY_PAUSE)).await;
             assert_eq!(responses.expect("the stream opens").count().await, sent, "{committed}");
         }
-    }
-
-    #[test]
-    fn log_is_not_kept_for_a_follower_behind_the_purge_limit() {
-        for (purge_limit, matched, is_kept) in
-            [(0, 0, true), (100, 99, false), (100, 100, true), (100, 5000, true)]
-        {
-            let response = check_purge_limit(Ok(Some(at(matched))), purge_limit);
-            assert_eq!(response.is_ok(), is_kept, "{purge_limit} {matched}: {response:?}");
-        }
-        assert!(
-            check_purge_limit(Ok(None), 100).is_ok(),
-            "the follower's position is not known yet"
-        );
     }
 }

@@ -220,7 +220,7 @@ impl ShardSetup {
             shard: self.id,
             transport: Arc::clone(&self.transport),
             last_index: log.last_index(),
-            purge_limit: log.purge_limit(),
+            purge_limit: log.watch_purge_limit(),
             catch_up: Arc::clone(&self.catch_up),
             heartbeat_acks: leadership.heartbeat_acks(),
             heartbeat_timeout: self.timers.response_timeout(),

@@ -184,9 +184,9 @@ impl Retention {
             tracing::warn!(shard = shard.0.id.0, %error, "cannot purge the log");
         }
 
-        // Raft itself would keep entries for a slow follower without limit. Raising `purge_limit`
-        // ends the append stream of any follower behind it, so that Raft can purge those entries.
-        shard.0.log.purge_limit().fetch_max(purge_limit, Ordering::Relaxed);
+        // Raft itself would keep entries for a slow follower without limit. This ends the append
+        // stream of any follower behind the limit, so that Raft can purge those entries.
+        shard.0.log.announce_purge_limit(purge_limit);
     }
 
     /// Frees the space of deleted bodies and rows in the background.

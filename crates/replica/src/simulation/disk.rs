@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -132,6 +133,12 @@ impl SimulatedDisk {
     #[must_use]
     pub fn rows(&self, shard: ShardId) -> Option<Arc<dyn RowSource>> {
         Some(self.open_rows.lock().get(&shard)?.upgrade()?)
+    }
+
+    /// The indexes of a shard's entries in the log, while the node runs and has some.
+    #[must_use]
+    pub fn log_indexes(&self, shard: ShardId) -> Option<Range<u64>> {
+        self.content.log_indexes(shard)
     }
 
     /// Whether a thief of the disk finds these bytes in the log or in the rows.

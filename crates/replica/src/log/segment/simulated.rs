@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,6 +132,14 @@ impl MemoryDisk {
     /// Makes the fsyncs of an open log fail, or ends that.
     pub(crate) fn set_failing(&self, is_failing: bool) {
         self.state.lock().is_failing = is_failing;
+    }
+
+    /// The indexes of a shard's entries in the open log. Returns `None` if there are none.
+    pub(crate) fn log_indexes(&self, shard: ShardId) -> Option<Range<u64>> {
+        let state = self.state.lock();
+        let index = state.process.as_ref()?.writer.index();
+        let index = index.read();
+        Some(index.first_within(shard, u64::MAX)?..index.next_index(shard)?)
     }
 
     /// Makes the next write of the log panic, as a bug would.
