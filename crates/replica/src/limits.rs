@@ -15,8 +15,8 @@ pub const MAX_MEMBERS: usize = 512;
 pub const MIN_REPLICAS: usize = 3;
 /// Bytes of a node's address.
 pub const MAX_NODE_ADDRESS_BYTES: usize = 256;
-/// The highest Raft term that a peer may send. Elections never reach it. Raft would store any term,
-/// and panics in a campaign if it cannot add one.
+/// The highest Raft term that a peer may send. Elections never reach it. A hostile member can leave
+/// its shard without a leader with this term; with `u64::MAX` it would crash every node at each start.
 pub const MAX_TERM: u64 = u64::MAX / 2;
 /// Bytes of entries in one append request. A larger entry is sent alone. Requests are pipelined.
 pub const MAX_APPEND_BYTES: usize = 128 * 1024;
@@ -173,6 +173,8 @@ pub const LOG_ENTRIES_SLACK_DIVISOR: u64 = 4;
 /// For a slow member, or one that receives a snapshot, the log may grow to this multiple of its
 /// usual size.
 pub const MAX_LOG_RETENTION_FACTOR: u64 = 4;
+/// How often a replica checks what it can purge.
+pub const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Bytes of one message body.
 pub const MAX_BODY_BYTES: usize = tercet_machine::limits::MAX_COMMAND_BYTES;

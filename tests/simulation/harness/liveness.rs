@@ -138,7 +138,8 @@ fn log_ends(cluster: &Cluster) -> Vec<LogEnd> {
 
 /// Only entries from before the recovery time count, because a purge takes some seconds.
 fn check_log_lengths(cluster: &Cluster, log_ends: &[LogEnd], status: &ClusterStatus) {
-    let max_entries = log_entries_kept() * MAX_LOG_RETENTION_FACTOR;
+    // A follower within the limit delays the whole purge, also of the entries that it has.
+    let max_entries = log_entries_kept() * (MAX_LOG_RETENTION_FACTOR + 2);
 
     for &LogEnd { node, shard, next_index } in log_ends {
         let Some((leader, replica)) = status.leader(shard) else { continue };

@@ -39,9 +39,13 @@ impl<S: Stream<Item = Response> + Unpin> LimitedResponses<S> {
                 Ok(()) = self.purge_limit.changed() => {}
             }
 
-            if self.matched.map_or(0, |id| id.index) < *self.purge_limit.borrow() {
+            let matched = self.matched.map_or(0, |id| id.index);
+            let limit = *self.purge_limit.borrow();
+            if matched < limit {
                 self.has_ended = true;
-                let error = NetworkError::from_string("the follower is too far behind");
+                let error = NetworkError::from_string(format!(
+                    "the follower is at entry {matched}, and the log must be purged up to {limit}"
+                ));
                 return Some(Err(RPCError::Network(error)));
             }
         }

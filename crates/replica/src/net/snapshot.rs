@@ -18,7 +18,7 @@ use super::message::{
 };
 use super::peer_identity::PeerIdentity;
 use super::transport::{ConnectionClass, Transport, TransportError, call};
-use crate::limits::SNAPSHOT_CHUNK_BYTES;
+use crate::limits::{PURGE_INTERVAL, SNAPSHOT_CHUNK_BYTES};
 use crate::raft_types::{Config, Snapshot, SnapshotMeta, Vote};
 use crate::shard::ShardError;
 use crate::state::{Position, SnapshotData, SnapshotFile, SnapshotReader, SnapshotWriter};
@@ -26,8 +26,8 @@ use crate::state::{Position, SnapshotData, SnapshotFile, SnapshotReader, Snapsho
 /// The shortest timeout of the last step. An installation opens a database and loads a state
 /// machine, so it may take longer than a chunk.
 const MIN_INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest pause after a failed transfer. In this time the log's retention runs at least once.
-const MAX_RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// The longest pause after a failed transfer. In this time the log is purged at least once.
+const MAX_RETRY_PAUSE: Duration = PURGE_INTERVAL.saturating_mul(2);
 
 /// A snapshot that is being received.
 pub(crate) struct IncomingSnapshot {

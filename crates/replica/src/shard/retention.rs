@@ -39,10 +39,8 @@ use tokio::time::{Instant, sleep};
 use super::handle::RaftGroup;
 use super::membership::is_sending_snapshot;
 use super::status::index_of;
-use crate::limits::{FLUSH_AFTER_LOG_BYTES, RECLAIM_INTERVAL};
+use crate::limits::{FLUSH_AFTER_LOG_BYTES, PURGE_INTERVAL, RECLAIM_INTERVAL};
 
-/// How often a replica checks what it can purge.
-const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 /// After it has freed space in the row store, a replica pauses this many times as long as that
 /// took.
 const RECLAIM_PAUSE_FACTOR: u32 = 4;
