@@ -31,6 +31,7 @@ if (!queue) throw new Error("usage: node producer.js QUEUE");
 
 const stub = connect();
 for await (const line of createInterface({ input: process.stdin })) {
+  if (line === "") continue;
   console.log(await send(stub, queue, Buffer.from(line)));
 }
 stub.close();

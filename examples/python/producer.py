@@ -16,7 +16,8 @@ def send(stub, queue, body):
 def main(queue):
     stub = connect()
     for line in sys.stdin.buffer:
-        print(send(stub, queue, line.removesuffix(b"\n")), flush=True)
+        if body := line.removesuffix(b"\n"):
+            print(send(stub, queue, body), flush=True)
 
 
 if __name__ == "__main__":

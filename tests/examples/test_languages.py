@@ -45,7 +45,8 @@ class Example:
         self.worker = Program(f"{language}-worker", [*command(language, "worker"), self.queue], folder)
 
     def send(self):
-        self.producer.process.stdin.write(f"{body(self.sends)}\n".encode())
+        # The producer must skip the empty line, because a message needs a body.
+        self.producer.process.stdin.write(f"\n{body(self.sends)}\n".encode())
         self.producer.process.stdin.flush()
         wait_until(f"{self.queue} confirms a send", lambda: len(self.producer.lines()) > self.sends, 0.1)
         self.sends += 1

@@ -51,6 +51,10 @@ func main() {
 	lines := bufio.NewScanner(os.Stdin)
 	lines.Buffer(nil, 2<<20)
 	for lines.Scan() {
+		if len(lines.Bytes()) == 0 {
+			continue
+		}
+
 		id, err := send(stub, os.Args[1], lines.Bytes())
 		if err != nil {
 			log.Fatal(err)

@@ -12,6 +12,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let mut lines = BufReader::new(stdin()).lines();
     while let Some(line) = lines.next_line().await? {
+        if line.is_empty() {
+            continue;
+        }
+
         let message = NewMessage { body: line.into(), ..NewMessage::default() };
         let sent = client.send(&queue, vec![message]).await?;
         println!("{}", sent.message_ids[0]);

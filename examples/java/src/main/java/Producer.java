@@ -47,7 +47,9 @@ public final class Producer {
 
     var lines = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
     for (var line = lines.readLine(); line != null; line = lines.readLine()) {
-      System.out.println(send(stub, args[0], ByteString.copyFromUtf8(line)));
+      if (!line.isEmpty()) {
+        System.out.println(send(stub, args[0], ByteString.copyFromUtf8(line)));
+      }
     }
   }
 }
