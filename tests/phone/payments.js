@@ -179,6 +179,7 @@ export async function followTheMerchantGuide({ ben, url }) {
   const env = {
     TERCET_URL: url.replace("localhost", "127.0.0.1"),
     MERCHANT: "0001".padEnd(32, "5"),
+    CHANGE_ID: "7".repeat(32),
     no_proxy: "*",
   };
   const { stdout } = await promisify(execFile)("sh", ["-c", code("sh")], {
