@@ -29,7 +29,7 @@ use super::message::{
     AppendResult, Request, read_append_result, read_response, read_vote_response,
 };
 use super::purge_limit::end_behind_purge_limit;
-use super::snapshot::{SnapshotRecipient, send_snapshot};
+use super::snapshot::{SnapshotRecipient, send_snapshot_paced};
 use super::transport::{ConnectionClass, Transport, TransportError, call};
 use crate::codec;
 use crate::raft_types::{Config, Snapshot, Vote};
@@ -280,7 +280,7 @@ impl RaftNetworkV2<Config> for Peer {
         };
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = send_snapshot(&to, vote, snapshot, option.hard_ttl()) => sent,
+            sent = send_snapshot_paced(&to, vote, snapshot, option.hard_ttl()) => sent,
         }
     }
 

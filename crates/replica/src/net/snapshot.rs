@@ -149,32 +149,31 @@ fn streaming_error(error: &TransportError) -> StreamingError<Config> {
     }
 }
 
-/// Sends a snapshot and waits until it is installed. `time_limit` applies to each small request. A
-/// chunk gets the [`Transport::transfer_timeout`], so a receiver whose disk hangs continues where
-/// it was.
-pub(crate) async fn send_snapshot(
+/// As [`send_snapshot`], for Raft, which repeats a failed attempt at once.
+pub(super) async fn send_snapshot_paced(
     to: &SnapshotRecipient<'_>,
     vote: Vote,
     snapshot: Snapshot<SnapshotData>,
     time_limit: Duration,
 ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
-    // Opening a snapshot reads the whole body index. Raft retries all the time, so this work is
-    // skipped while the receiver is down.
+    // Opening a snapshot reads the whole body index, so that is skipped while the receiver is down.
     to.check_reachable(time_limit).await?;
 
     let began = Instant::now();
-    let sent = transfer(to, vote, snapshot, time_limit).await;
+    let sent = send_snapshot(to, vote, snapshot, time_limit).await;
 
-    // An open snapshot pins the log, and Raft retries at once. Without a pause, a receiver with a
-    // full or hanging disk would keep this node from ever purging its log.
+    // An open snapshot pins the log. Without a pause, a receiver with a full or hanging disk would
+    // keep this node from ever purging it.
     if sent.is_err() {
         sleep(began.elapsed().min(MAX_RETRY_PAUSE)).await;
     }
     sent
 }
 
-/// Opens the snapshot, sends it, and closes it again.
-async fn transfer(
+/// Sends a snapshot and waits until it is installed. `time_limit` applies to each small request. A
+/// chunk gets the [`Transport::transfer_timeout`], so a receiver whose disk hangs continues where
+/// it was.
+pub(crate) async fn send_snapshot(
     to: &SnapshotRecipient<'_>,
     vote: Vote,
     snapshot: Snapshot<SnapshotData>,
@@ -368,7 +367,8 @@ mod tests {
         let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot };
         let transport = &HangingTransport;
         let to = SnapshotRecipient { shard: ShardId(1), transport, address: "peer:1" };
-        let mut attempt = pin!(send_snapshot(&to, Vote::new_committed(1, 1), snapshot, time_limit));
+        let mut attempt =
+            pin!(send_snapshot_paced(&to, Vote::new_committed(1, 1), snapshot, time_limit));
 
         let early = timeout(time_limit + Duration::from_secs(1), &mut attempt).await;
         assert!(early.is_err(), "Raft would open the snapshot again at once");
