@@ -223,6 +223,9 @@ impl Faults {
             Fault::Links(links) => {
                 matches!(links.effect, LinkEffect::Lose(_) | LinkEffect::Throttle(_))
             }
+            // After each restart such a node acknowledges entries until it applies one. Beside
+            // another fault, it then completes a majority for a moment.
+            Fault::Disk { fault: DiskFault::FailingRows, .. } => self.0.len() > 1,
             Fault::Disk { fault, .. } => matches!(fault, DiskFault::Slow(_)),
             _ => false,
         })
