@@ -194,7 +194,7 @@ fn check_honesty(cluster: &Cluster, result: &NodeResult, reasons: &[String]) {
     let node = cluster.plan.server.name(result.node);
     for (unit, failures) in result.failures.iter().filter(|(_, failures)| failures.len() == ROUNDS)
     {
-        let mut subjects = vec![format!("node {node} "), format!("node {node}:")];
+        let mut subjects = Vec::from([' ', ':', ';'].map(|end| format!("node {node}{end}")));
         for shard in cluster.plan.shards_of(*unit) {
             subjects.extend([format!("shard {shard}:"), format!("shard {shard} (")]);
         }
