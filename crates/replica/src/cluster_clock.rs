@@ -39,10 +39,15 @@ fn since_epoch() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
+/// The time of this computer's system clock, in milliseconds since the Unix epoch.
+pub(crate) fn system_time_ms() -> u64 {
+    whole_ms(since_epoch())
+}
+
 /// The system clock of this computer.
 #[must_use]
 pub fn system_wall_clock() -> WallClock {
-    Arc::new(|| whole_ms(since_epoch()))
+    Arc::new(system_time_ms)
 }
 
 /// The system clock in nanoseconds since the Unix epoch, for traces.

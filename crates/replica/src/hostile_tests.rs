@@ -13,9 +13,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tercet_machine::{BodyRef, FeatureLevel, Layout as _, RequestId, ShardId};
 
+use crate::cluster_clock::system_time_ms;
 use crate::cluster_id::ClusterId;
 use crate::codec;
-use crate::limits::MAX_TERM;
+use crate::limits::max_term;
 use crate::log::{LogEngine, LogJob, LogOp, SegmentLog, ShardLog};
 use crate::net::{Hello, MembershipInfo, ProposeResponse, Request};
 use crate::raft_types::{Config, Entry, LogId, Payload, SnapshotMeta, Vote};
@@ -140,9 +141,17 @@ fn decoders_never_panic() {
 /// Raft stores a higher term, and panics in each campaign once it cannot add one to it.
 #[test]
 fn a_term_that_leaves_no_room_for_elections_is_refused() {
-    for (term, is_accepted) in
-        [(3, true), (MAX_TERM, true), (MAX_TERM + 1, false), (u64::MAX, false)]
-    {
+    let now_ms = system_time_ms();
+    let table = [
+        (3, true),
+        (max_term(now_ms), true),
+        // A member has sent the highest term a second ago, and many elections have followed.
+        (max_term(now_ms - 1_000) + 1_000_000, true),
+        (max_term(now_ms + 3_600_000), false),
+        (u64::MAX, false),
+    ];
+
+    for (term, is_accepted) in table {
         let vote = Vote::new_committed(term, 1);
         let append = AppendEntriesRequest::<Config> {
             vote,

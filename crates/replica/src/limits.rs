@@ -15,9 +15,8 @@ pub const MAX_MEMBERS: usize = 512;
 pub const MIN_REPLICAS: usize = 3;
 /// Bytes of a node's address.
 pub const MAX_NODE_ADDRESS_BYTES: usize = 256;
-/// The highest Raft term that a peer may send. Elections never reach it. A hostile member can leave
-/// its shard without a leader with this term; with `u64::MAX` it would crash every node at each start.
-pub const MAX_TERM: u64 = u64::MAX / 2;
+/// The highest Raft term that a peer could send in 1970; see [`max_term`].
+const MAX_TERM_AT_EPOCH: u64 = u64::MAX / 2;
 /// Bytes of entries in one append request. A larger entry is sent alone. Requests are pipelined.
 pub const MAX_APPEND_BYTES: usize = 128 * 1024;
 /// Bytes of one message of the replication protocol.
@@ -262,6 +261,13 @@ pub const fn reserved_descriptors(shards: usize) -> usize {
     // Besides tables: the row store's other files, a compaction and a snapshot.
     const PER_SHARD: usize = MAX_TABLE_FILES_OPEN.unsigned_abs() as usize + 16;
     PER_PROCESS + shards * PER_SHARD
+}
+
+/// The highest Raft term that a peer may send at `now_ms`, a time since the Unix epoch. Elections
+/// never reach it, but a hostile member can send it. It rises by a million each second, so that
+/// there is room for elections and a recovery even then.
+pub(crate) const fn max_term(now_ms: u64) -> u64 {
+    MAX_TERM_AT_EPOCH + now_ms * 1_000
 }
 
 /// [`MAX_APPEND_BYTES`], which a simulation may shrink.

@@ -20,10 +20,11 @@ use tercet_machine::{
 use super::vectored::{VectoredMessage, VectoredWriter};
 use crate::Urgency;
 use crate::cluster_clock::ClockReport;
+use crate::cluster_clock::system_time_ms;
 use crate::cluster_id::ClusterId;
 use crate::codec;
 use crate::disk_health::DiskHealth;
-use crate::limits::MAX_TERM;
+use crate::limits::max_term;
 use crate::raft_types::{Config, LogId, SnapshotMeta, Vote};
 use crate::state::SnapshotFile;
 
@@ -439,7 +440,7 @@ impl Request {
 /// Reads a peer's vote, which Raft may adopt.
 fn read_vote(input: &mut Reader) -> Result<Vote, DecodeError> {
     let vote = codec::read_vote(input)?;
-    if vote.leader_id.term > MAX_TERM {
+    if vote.leader_id.term > max_term(system_time_ms()) {
         return Err(DecodeError::Invalid("term"));
     }
     Ok(vote)
