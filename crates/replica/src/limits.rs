@@ -19,6 +19,9 @@ pub const MAX_NODE_ADDRESS_BYTES: usize = 256;
 const MAX_TERM_AT_EPOCH: u64 = u64::MAX / 2;
 /// Bytes of entries in one append request. A larger entry is sent alone. Requests are pipelined.
 pub const MAX_APPEND_BYTES: usize = 128 * 1024;
+/// Bytes of the append requests of one stream that a follower has taken and not answered yet. A
+/// larger request is taken alone. It is enough to fill one fsync while another one runs.
+pub const MAX_UNANSWERED_APPEND_BYTES: usize = 2 * MAX_FSYNC_BYTES;
 /// Bytes of one message of the replication protocol.
 pub const MAX_MESSAGE_BYTES: usize = 40 * 1024 * 1024;
 /// Entries and snapshots travel in HTTP/2 frames of at most this size. Only whole frames count as
@@ -99,6 +102,9 @@ pub const MAX_ENTRIES_IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
 /// Bytes of a shard's log that may be unsynced on this replica while it applies committed entries.
 /// Beyond this, applying waits for the local fsync.
 pub const MAX_APPLY_AHEAD_BYTES: usize = 8 * 1024 * 1024;
+/// Raft reads up to 1,024 entries ahead of the apply loop. It gets the commands only of entries up
+/// to this size. The apply loop reads the others when their turn has come.
+pub const MAX_PREFETCHED_ENTRY_BYTES: usize = 16 * 1024;
 /// Batches up to this size are applied inline. Larger ones use `block_in_place`, which costs as
 /// much as waking a thread.
 pub const MAX_APPLY_INLINE_BYTES: usize = 64 * 1024;

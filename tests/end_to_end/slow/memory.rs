@@ -1,13 +1,15 @@
-//! A node's memory does not grow with its backlog.
+//! A node's memory does not grow with its backlog, or with what it has to catch up on.
 //!
 //! The queue is filled twice. The first fill warms the caches, and the second must add little
 //! memory. Only anonymous memory is compared, because the kernel decides how much of the binary is
 //! resident. The test needs jemalloc, which returns unused pages.
 
 use std::fs;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use serde_json::Value;
 use tercet_client::{Client, NewMessage, QueueAttributes};
 use tercet_tests::local::LocalCluster;
 
@@ -28,15 +30,16 @@ const BASELINE_DURATION: Duration = Duration::from_secs(4);
 fn anonymous_bytes(cluster: &LocalCluster) -> u64 {
     let file = cluster.cluster_file();
     let nodes = file["queue"].as_array().expect("list of nodes");
-    let of_node = |node: &serde_json::Value| {
-        let status = fs::read_to_string(format!("/proc/{}/status", node["pid"]))
-            .expect("read the process status");
-        let line =
-            status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("RssAnon line");
-        let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("number");
-        kib * 1024
-    };
-    nodes.iter().map(of_node).max().expect("at least one node")
+    nodes.iter().map(anonymous_bytes_of).max().expect("at least one node")
+}
+
+/// The anonymous resident memory of a node that `cluster.json` lists.
+fn anonymous_bytes_of(node: &Value) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{}/status", node["pid"]));
+    let status = status.expect("read the process status");
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("RssAnon line");
+    let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("number");
+    kib * 1024
 }
 
 /// Samples the memory until it is at most `target` or the time is up. Returns the minimum.
@@ -83,4 +86,38 @@ async fn memory_does_not_grow_with_the_backlog() {
         "memory grew with the backlog, from {before} to {after} bytes"
     );
     assert!(after <= MAX_ANONYMOUS_BYTES, "{after} bytes exceed the memory budgets");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_catches_up_on_large_entries_in_bounded_memory() {
+    const MAX_BYTES: u64 = 140 * 1024 * 1024;
+    let cluster = LocalCluster::start();
+    let client = cluster.client().await;
+    client.create_queue("large", QueueAttributes::default()).await.expect("create the queue");
+
+    cluster.run_ok(&["dev", "kill", "3"]);
+    let message = NewMessage { body: Bytes::from(vec![7; 1_000_000]), ..NewMessage::default() };
+    for _ in 0..75 {
+        client.send("large", vec![message.clone(); 8]).await.expect("send");
+    }
+
+    let peak_bytes = std::thread::scope(|scope| {
+        let catch_up = scope.spawn(|| {
+            cluster.run_ok(&["dev", "start", "3"]);
+            cluster.wait_until_healthy();
+        });
+
+        let mut peak_bytes = 0;
+        while !catch_up.is_finished() {
+            let node = &cluster.cluster_file()["queue"][2];
+            if Path::new(&format!("/proc/{}", node["pid"])).exists() {
+                peak_bytes = peak_bytes.max(anonymous_bytes_of(node));
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        peak_bytes
+    });
+
+    eprintln!("the follower has needed {} MiB", peak_bytes >> 20);
+    assert!((1..=MAX_BYTES).contains(&peak_bytes), "{peak_bytes} bytes");
 }

@@ -28,6 +28,7 @@ pub(crate) use engine::LogOp;
 pub(crate) use engine::{BodyLocation, LogEngine, LogJob, ScrubPosition};
 pub(crate) use fsync_stats::FsyncHistogram;
 pub use fsync_stats::{Fsync, FsyncDurations};
+pub(crate) use reader::missing_entry;
 pub(crate) use segment::SegmentLog;
 #[cfg(feature = "simulation")]
 pub(crate) use segment::{MemoryDisk, RowsFile, SimulatedLog};

@@ -10,11 +10,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, TryStreamExt as _};
 use openraft::StorageError;
 use openraft::impls::leader_id_adv::LeaderId;
-use openraft::storage::{RaftLogReader as _, RaftStateMachine as _};
+use openraft::storage::{
+    IOFlushed, RaftLogReader as _, RaftLogStorage as _, RaftStateMachine as _,
+};
 use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 use tercet_machine::{
@@ -25,6 +27,7 @@ use super::engine::{LogEngine, LogJob, LogOp, ShardLogState};
 use super::{FsyncHistogram, MemoryDisk, RemoteLog, SegmentLog, ShardLog, SimulatedLog};
 use crate::codec;
 use crate::identity::NodeMetadata;
+use crate::limits::MAX_PREFETCHED_ENTRY_BYTES;
 use crate::raft_types::{Config, Entry, LogId, Payload};
 use crate::simulation::failing_storage::FailingRows;
 use crate::state::{
@@ -168,6 +171,26 @@ async fn apply_batch_ends_at_one_mebibyte() {
     });
     apply_loop.apply(futures::stream::iter(entries)).await.expect("a halt is no error");
     assert_eq!(first_batch, [1, 2]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn large_entries_are_read_only_when_they_are_applied() {
+    let engine = SimulatedLog::open(Arc::default(), Duration::default);
+    let mut log = ShardLog::open(SHARD, Arc::new(engine)).expect("an empty shard opens");
+    let sizes = [1, MAX_PREFETCHED_ENTRY_BYTES, MAX_PREFETCHED_ENTRY_BYTES + 1, 1 << 20, 7];
+    let entries = Vec::from_iter((1..).zip(sizes).map(|(index, bytes)| Entry {
+        log_id: LogId::new(LeaderId { term: 1, node_id: 1 }, index),
+        payload: openraft::EntryPayload::Normal(Payload::new(vec![0x5a; bytes].into())),
+    }));
+    log.append(entries.clone(), IOFlushed::noop()).await.expect("appended");
+
+    let prefetched: Vec<Entry> = log.entries_stream(1..6).await.try_collect().await.expect("read");
+    let prefetched_sizes: Vec<usize> = prefetched.iter().map(codec::payload_bytes).collect();
+    assert_eq!(prefetched_sizes, [1, MAX_PREFETCHED_ENTRY_BYTES, 0, 0, 7]);
+
+    for (prefetched, entry) in prefetched.into_iter().zip(entries) {
+        assert_eq!(log.complete_prefetched(prefetched).await.expect("read"), entry);
+    }
 }
 
 #[test]

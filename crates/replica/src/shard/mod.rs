@@ -6,6 +6,7 @@
 //! ```
 //! A node that is not a member has no replica, and reaches the leader through `cluster`.
 
+mod append_window;
 mod discard;
 mod errors;
 mod export;

@@ -19,6 +19,7 @@ use tercet_runtime::{run_blocking, run_in_place};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
+use super::append_window::AppendWindow;
 use super::errors::{ProposeError, ShardError};
 use super::handle::{RaftGroup, check_decodes};
 use super::leadership::Leadership;
@@ -486,7 +487,18 @@ fn append(
     leadership: Arc<Leadership>,
     requests: BoxStream<'static, AppendEntriesRequest<Config>>,
 ) -> BoxStream<'static, Result<AppendResult, ShardError>> {
-    let results = raft.stream_append(requests).map(move |result| {
+    let window = Arc::new(AppendWindow::default());
+    let admitting = Arc::clone(&window);
+    let admitted = requests.then(move |request| {
+        let window = Arc::clone(&admitting);
+        async move {
+            window.admit(&request).await;
+            request
+        }
+    });
+
+    let results = raft.stream_append(admitted).map(move |result| {
+        window.record_answer();
         // Raft has accepted the sender as its leader, and restarted its election timeout.
         if matches!(result, Ok(Ok(_) | Err(AppendError::Conflict { .. }))) {
             leadership.set_leader_heard();

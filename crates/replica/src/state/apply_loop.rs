@@ -24,7 +24,7 @@ use super::applied_state::Applier;
 use super::snapshot::SnapshotData;
 use crate::codec::payload_bytes;
 use crate::limits::MAX_APPLY_INLINE_BYTES;
-use crate::log::ShardLog;
+use crate::log::{ShardLog, missing_entry};
 use crate::raft_types::{Config, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership};
 
 /// The most entries that are applied as one batch.
@@ -108,10 +108,6 @@ impl ApplyLoop {
     }
 }
 
-fn missing_entry(index: u64) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("entry {index} is missing from the log"))
-}
-
 impl RaftStateMachine<Config> for ApplyLoop {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = RowSnapshotBuilder;
@@ -138,7 +134,8 @@ impl RaftStateMachine<Config> for ApplyLoop {
                 self.next_index = entry.log_id.index + 1;
                 // After a halted replica was rebuilt from a snapshot, its rows can already include
                 // entries that Raft passes only now.
-                if Some(entry.log_id) > applied {
+                if Some(entry.log_id) > applied && self.state.halted_at().is_none() {
+                    let entry = self.log.complete_prefetched(entry).await?;
                     bytes += payload_bytes(&entry);
                     entries.push(entry);
                     responders.push(responder);
