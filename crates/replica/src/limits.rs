@@ -175,8 +175,8 @@ pub const LOG_SLACK_DIVISOR: u64 = 4;
 pub const LOG_ENTRIES_KEPT: u64 = 1024 * 1024;
 /// As [`LOG_SLACK_DIVISOR`], for the number of entries.
 pub const LOG_ENTRIES_SLACK_DIVISOR: u64 = 4;
-/// For a slow member, or one that receives a snapshot, the log may grow to this multiple of its
-/// usual size.
+/// The entries that a slow member lacks, or that follow the snapshot it receives, are kept up to
+/// this multiple of the log's usual size.
 pub const MAX_LOG_RETENTION_FACTOR: u64 = 4;
 /// How often a replica checks what it can purge.
 pub const PURGE_INTERVAL: Duration = Duration::from_secs(1);

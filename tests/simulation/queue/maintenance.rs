@@ -155,6 +155,29 @@ fn the_leader_purges_its_log_although_the_disk_of_a_follower_hangs() {
     assert!(report.violations.is_empty(), "{report}");
 }
 
+/// Each of them is sent one snapshot after the other, so that one transfer is always open.
+#[test]
+fn the_leader_purges_its_log_although_the_disks_of_two_followers_hang() {
+    let hang = async |cluster: &Cluster| {
+        let (leader, _) = cluster.status().await.leader(1).expect("a leader");
+        create(QUEUE).await;
+
+        for node in cluster.plan.node_ids().filter(|node| *node != leader).take(2) {
+            cluster.inject(Fault::Disk { node, fault: DiskFault::Hanging });
+            for _ in 0..400 {
+                send(leader, QUEUE, 1).await.expect("a majority runs");
+                sleep(SECOND / 20).await;
+            }
+        }
+    };
+
+    let mut plan = Plan::quiet(1, Feature::Fifo);
+    plan.cluster.nodes = 5;
+    plan.cluster.replicas = 5;
+    let report = run_plan(plan, keep_logs_short, hang);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
 /// Shrinks a set of limits that includes the length of the log.
 fn keep_logs_short() {
     for seed in 0..64 {

@@ -13,6 +13,7 @@ mod cache;
 mod engine;
 mod file_system;
 mod fsync_stats;
+mod pins;
 mod read_buffer;
 mod reader;
 mod segment;
@@ -28,8 +29,9 @@ pub(crate) use engine::LogOp;
 pub(crate) use engine::{BodyLocation, LogEngine, LogJob, ScrubPosition};
 pub(crate) use fsync_stats::FsyncHistogram;
 pub use fsync_stats::{Fsync, FsyncDurations};
+pub(crate) use pins::{LogPins, Pinned};
 pub(crate) use reader::missing_entry;
 pub(crate) use segment::SegmentLog;
 #[cfg(feature = "simulation")]
 pub(crate) use segment::{MemoryDisk, RowsFile, SimulatedLog};
-pub(crate) use shard_log::{LogPin, RemoteLog, ShardLog};
+pub(crate) use shard_log::{RemoteLog, ShardLog};

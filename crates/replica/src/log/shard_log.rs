@@ -21,6 +21,7 @@ use super::cache::TailCache;
 use super::engine::{
     BodyLocation, LogEngine, LogJob, LogOp, ScrubPosition, ShardLogState, reset_id, writer_stopped,
 };
+use super::pins::LogPins;
 use super::read_buffer::ReadBuffer;
 use crate::codec;
 use crate::limits::{MAX_APPLY_AHEAD_BYTES, SCRUB_STEP_BYTES};
@@ -29,8 +30,6 @@ use crate::raft_types::{Config, Entry, LogId, Vote};
 struct SharedState {
     state: ShardLogState,
     tail: TailCache,
-    /// The number of existing [`LogPin`]s. While there is one, the log is not purged.
-    pins: usize,
     /// The index of the last entry that was found damaged on the disk.
     last_damaged: Option<u64>,
     /// See [`ShardLog::conflict`].
@@ -64,19 +63,10 @@ pub(crate) struct ShardLog {
     last_index: Arc<AtomicU64>,
     /// See [`Self::announce_purge_limit`].
     purge_limit: watch::Sender<u64>,
+    pins: LogPins,
     /// Where damaged entries are read from.
     pub(super) remote: Arc<Mutex<Option<Arc<dyn RemoteLog>>>>,
     read_buffer: ReadBuffer,
-}
-
-/// Keeps the log from being purged while it exists, unless the volume is nearly full. A purge in
-/// progress still completes.
-pub(crate) struct LogPin(ShardLog);
-
-impl Drop for LogPin {
-    fn drop(&mut self) {
-        self.0.shared.lock().pins -= 1;
-    }
 }
 
 impl ShardLog {
@@ -88,7 +78,6 @@ impl ShardLog {
         let shared = SharedState {
             state,
             tail: TailCache::new(Arc::clone(&cache_budget)),
-            pins: 0,
             last_damaged: None,
             conflict: None,
         };
@@ -101,6 +90,7 @@ impl ShardLog {
             sync: Arc::new(watch::Sender::new(sync)),
             last_index: Arc::new(AtomicU64::new(last.unwrap_or(0))),
             purge_limit: watch::Sender::default(),
+            pins: LogPins::default(),
             remote: Arc::default(),
             read_buffer: ReadBuffer::new(&cache_budget),
         })
@@ -206,15 +196,9 @@ impl ShardLog {
         }
     }
 
-    /// Keeps the log from being purged, until the result is dropped.
-    pub(crate) fn pin(&self) -> LogPin {
-        self.shared.lock().pins += 1;
-        LogPin(self.clone())
-    }
-
-    /// Whether there is a [`LogPin`].
-    pub(crate) fn is_pinned(&self) -> bool {
-        self.shared.lock().pins > 0
+    /// The pins that keep entries from being purged, unless the volume is nearly full.
+    pub(crate) const fn pins(&self) -> &LogPins {
+        &self.pins
     }
 
     /// Remembers that an entry is damaged on the disk.

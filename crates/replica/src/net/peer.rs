@@ -32,6 +32,7 @@ use super::purge_limit::end_behind_purge_limit;
 use super::snapshot::{SnapshotRecipient, send_snapshot_paced};
 use super::transport::{ConnectionClass, Transport, TransportError, call};
 use crate::codec;
+use crate::log::LogPins;
 use crate::raft_types::{Config, Snapshot, Vote};
 use crate::state::SnapshotData;
 
@@ -47,6 +48,7 @@ pub(crate) struct Peers {
     pub last_index: Arc<AtomicU64>,
     /// Entries up to this index are purged even if a slow follower still needs them.
     pub purge_limit: watch::Receiver<u64>,
+    pub log_pins: LogPins,
     pub catch_up: Arc<CatchUpThrottle>,
     pub heartbeat_acks: Arc<HeartbeatAcks>,
     pub heartbeat_timeout: Duration,
@@ -69,6 +71,7 @@ impl Peers {
             transport: Arc::clone(&self.transport),
             last_index: Arc::clone(&self.last_index),
             purge_limit: self.purge_limit.clone(),
+            log_pins: self.log_pins.clone(),
             catch_up: Arc::clone(&self.catch_up),
             heartbeat_sender: Arc::new(heartbeat_sender),
             heartbeat_acks: Arc::clone(&self.heartbeat_acks),
@@ -101,6 +104,7 @@ pub(crate) struct Peer {
     transport: Arc<dyn Transport>,
     last_index: Arc<AtomicU64>,
     purge_limit: watch::Receiver<u64>,
+    log_pins: LogPins,
     catch_up: Arc<CatchUpThrottle>,
     heartbeat_sender: Arc<HeartbeatSender>,
     heartbeat_acks: Arc<HeartbeatAcks>,
@@ -280,7 +284,7 @@ impl RaftNetworkV2<Config> for Peer {
         };
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = send_snapshot_paced(&to, vote, snapshot, option.hard_ttl()) => sent,
+            sent = send_snapshot_paced(&to, &self.log_pins, vote, snapshot, option.hard_ttl()) => sent,
         }
     }
 
@@ -367,6 +371,7 @@ mod tests {
             transport: Arc::new(AcceptingFollower),
             last_index: Arc::default(),
             purge_limit: watch::channel(0).1,
+            log_pins: LogPins::default(),
             catch_up: Arc::default(),
             heartbeat_acks: Arc::default(),
             heartbeat_timeout: RETRY_PAUSE,

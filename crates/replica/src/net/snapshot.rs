@@ -19,6 +19,7 @@ use super::message::{
 use super::peer_identity::PeerIdentity;
 use super::transport::{ConnectionClass, Transport, TransportError, call};
 use crate::limits::{PURGE_INTERVAL, SNAPSHOT_CHUNK_BYTES};
+use crate::log::{LogPins, Pinned};
 use crate::raft_types::{Config, Snapshot, SnapshotMeta, Vote};
 use crate::shard::ShardError;
 use crate::state::{Position, SnapshotData, SnapshotFile, SnapshotReader, SnapshotWriter};
@@ -26,7 +27,7 @@ use crate::state::{Position, SnapshotData, SnapshotFile, SnapshotReader, Snapsho
 /// The shortest timeout of the last step. An installation opens a database and loads a state
 /// machine, so it may take longer than a chunk.
 const MIN_INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest pause after a failed transfer. In this time the log is purged at least once.
+/// The longest pause after a failed transfer. In this time `retention` runs at least once.
 const MAX_RETRY_PAUSE: Duration = PURGE_INTERVAL.saturating_mul(2);
 
 /// A snapshot that is being received.
@@ -149,9 +150,11 @@ fn streaming_error(error: &TransportError) -> StreamingError<Config> {
     }
 }
 
-/// As [`send_snapshot`], for Raft, which repeats a failed attempt at once.
+/// As [`send_snapshot`], for Raft, which repeats a failed attempt at once. It pins the entries that
+/// the snapshot needs.
 pub(super) async fn send_snapshot_paced(
     to: &SnapshotRecipient<'_>,
+    log_pins: &LogPins,
     vote: Vote,
     snapshot: Snapshot<SnapshotData>,
     time_limit: Duration,
@@ -159,20 +162,24 @@ pub(super) async fn send_snapshot_paced(
     // Opening a snapshot reads the whole body index, so that is skipped while the receiver is down.
     to.check_reachable(time_limit).await?;
 
+    let relocated = snapshot.snapshot.relocated_index;
+    let last = snapshot.meta.last_log_id.map_or(0, |id| id.index);
+    let pin = log_pins.pin(Pinned::Snapshot { relocated, last });
     let began = Instant::now();
     let sent = send_snapshot(to, vote, snapshot, time_limit).await;
+    drop(pin);
 
-    // An open snapshot pins the log. Without a pause, a receiver with a full or hanging disk would
-    // keep this node from ever purging it.
+    // The row store is not compacted while a snapshot is open. Without a pause, a receiver with a
+    // full or hanging disk would keep this node from ever freeing the space of deleted bodies.
     if sent.is_err() {
         sleep(began.elapsed().min(MAX_RETRY_PAUSE)).await;
     }
     sent
 }
 
-/// Sends a snapshot and waits until it is installed. `time_limit` applies to each small request. A
-/// chunk gets the [`Transport::transfer_timeout`], so a receiver whose disk hangs continues where
-/// it was.
+/// Sends a snapshot and waits until it is installed. The caller must pin the log. `time_limit`
+/// applies to each small request. A chunk gets the [`Transport::transfer_timeout`], so a receiver
+/// whose disk hangs continues where it was.
 pub(crate) async fn send_snapshot(
     to: &SnapshotRecipient<'_>,
     vote: Vote,
@@ -367,11 +374,16 @@ mod tests {
         let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot };
         let transport = &HangingTransport;
         let to = SnapshotRecipient { shard: ShardId(1), transport, address: "peer:1" };
-        let mut attempt =
-            pin!(send_snapshot_paced(&to, Vote::new_committed(1, 1), snapshot, time_limit));
+        let pins = LogPins::default();
+        let vote = Vote::new_committed(1, 1);
+        let mut attempt = pin!(send_snapshot_paced(&to, &pins, vote, snapshot, time_limit));
 
-        let early = timeout(time_limit + Duration::from_secs(1), &mut attempt).await;
+        timeout(Duration::from_secs(1), &mut attempt).await.expect_err("the offer is waiting");
+        assert!(!pins.is_empty(), "the log may be purged during the transfer");
+
+        let early = timeout(time_limit, &mut attempt).await;
         assert!(early.is_err(), "Raft would open the snapshot again at once");
+        assert!(pins.is_empty(), "the log is still pinned");
         assert!(file.is_unique(), "the snapshot is still open");
         attempt.await.expect_err("the receiver has not answered");
     }

@@ -25,6 +25,7 @@ use super::errors::ShardError;
 use super::handle::RaftGroup;
 use super::status::ShardControl as _;
 use crate::limits::{EXPORT_PART_BYTES, MAX_EXPORT_PARTS_WAITING, MAX_WRITE_PAUSE};
+use crate::log::Pinned;
 use crate::state::{BackupChunk, SnapshotReader, visit_all};
 
 /// How long an export waits until this replica has applied all acknowledged entries.
@@ -139,7 +140,7 @@ impl<M: Machine> RaftGroup<M> {
         parts: &PartSender,
     ) -> Result<(), ShardError> {
         // The log must not be purged until the message bodies in it are sent.
-        let _log_pin = self.0.log.pin();
+        let _log_pin = self.0.log.pins().pin(Pinned::WholeLog);
 
         let (index, data) = {
             // This lock blocks the apply loop, so that the checkpoint is at `index`.

@@ -25,6 +25,7 @@ use super::handle::RaftGroup;
 use super::membership::check_successor;
 use super::peer_queries::hello_members;
 use super::status::{MemberStatus, ShardControl as _};
+use crate::log::Pinned;
 use crate::net::{ConnectionClass, Request, SnapshotRecipient, send_snapshot};
 use crate::raft_types::Snapshot;
 use crate::state::SnapshotData;
@@ -185,6 +186,9 @@ impl<M: Machine> RaftGroup<M> {
 
     async fn send_checkpoint(&self, address: &str) -> Result<(), ShardError> {
         let vote = self.0.raft.server_metrics().borrow_watched().vote;
+        // A halted member keeps receiving entries, so it can use a snapshot of any age.
+        let _log_pin = self.0.log.pins().pin(Pinned::WholeLog);
+
         let rows = Arc::clone(&self.0.state.rows);
         let checkpoint = run_blocking(move || rows.checkpoint()).await;
         let (position, snapshot) = checkpoint?.map_err(ShardError::Store)?;

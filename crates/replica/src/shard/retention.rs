@@ -9,9 +9,9 @@
 //!  purged | waits for relocation (the slack) | kept (KEPT_SEGMENTS)
 //! ```
 //! The kept part serves followers that were away briefly. It may be larger as long as live bodies
-//! make up at least half of it, so that a backlog of messages is not copied. For a slow member, or
-//! one that receives a snapshot, up to `MAX_LOG_RETENTION_FACTOR` times as much is kept. A member
-//! that needs more gets a snapshot.
+//! make up at least half of it, so that a backlog of messages is not copied. For a slow member, up to
+//! `MAX_LOG_RETENTION_FACTOR` times as much is kept. A member that needs more gets a snapshot.
+//! While that is sent, the same amount is kept after its last entry (see [`crate::log::Pinned`]).
 //!
 //! All these sizes shrink with the volume and with its free space (see [`crate::volume`]). The row
 //! store is compacted after bodies were deleted, and when space is short. Neither needs new writes.
@@ -164,13 +164,19 @@ impl Retention {
         }
 
         let retention_index = shard.0.state.retention_index(&shard.0.log);
-        let purge_index = last_purgeable(retention_index, damaged, applied, flushed, relocated);
-        if purge_index <= purged || shard.0.state.is_log_pinned(&shard.0.log) {
+        let mut purge_index = last_purgeable(retention_index, damaged, applied, flushed, relocated);
+        if purge_index <= purged {
             return;
         }
 
+        let mut purge_limit = shard.0.state.purge_limit_index(&shard.0.log).min(purge_index);
+        if shard.0.state.respects_pins() {
+            let last_unpinned = shard.0.log.pins().last_unpinned(purge_limit);
+            purge_index = purge_index.min(last_unpinned);
+            purge_limit = purge_limit.min(last_unpinned);
+        }
+
         // For a member that needs a snapshot, entries are kept as long as the hard limit allows.
-        let purge_limit = shard.0.state.purge_limit_index(&shard.0.log).min(purge_index);
         let purge_index = if damaged.is_none() && is_sending_snapshot(shard, purged) {
             purge_limit
         } else {
@@ -215,7 +221,7 @@ impl Retention {
         };
         // A checkpoint that is being read keeps the old files, so a compaction would only add new
         // ones.
-        if !is_due || self.reclaim.is_some() || shard.0.log.is_pinned() {
+        if !is_due || self.reclaim.is_some() || !shard.0.log.pins().is_empty() {
             return;
         }
 

@@ -506,16 +506,15 @@ impl ApplyProgress {
             .unwrap_or(0)
     }
 
-    /// Whether a backup or a snapshot that reads the log has pinned it. On a nearly full volume the
-    /// pin is ignored, because the space is needed more.
-    pub(crate) fn is_log_pinned(&self, log: &ShardLog) -> bool {
-        log.is_pinned() && !self.metadata.volume.space().is_nearly_full()
+    /// Whether the pins of the log apply. On a nearly full volume the space is needed more.
+    pub(crate) fn respects_pins(&self) -> bool {
+        !self.metadata.volume.space().is_nearly_full()
     }
 
     /// The entry up to which bodies should be relocated now, so that old entries can be purged.
     /// Returns `None` unless the log is too long.
     pub(crate) fn relocation_index(&self, log: &ShardLog) -> Option<u64> {
-        if self.is_log_pinned(log) {
+        if log.pins().has_whole_log() && self.respects_pins() {
             return None;
         }
 

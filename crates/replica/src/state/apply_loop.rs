@@ -277,11 +277,12 @@ impl RowSnapshotBuilder {
                 Err(failure) => Err(io::Error::other(failure)),
             }
         });
-        let Some((position, data)) = flushed.await.map_err(io::Error::other)?? else {
+        let Some((position, mut data)) = flushed.await.map_err(io::Error::other)?? else {
             return Ok(None);
         };
 
         self.state.relocated_index.fetch_max(upto, Ordering::Relaxed);
+        data.relocated_index = relocated.max(upto);
         let snapshot = Snapshot { meta: position.meta(), snapshot: data };
         set_current(&self.current, &snapshot);
         Ok(Some(snapshot))

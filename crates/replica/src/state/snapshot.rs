@@ -63,8 +63,7 @@ enum SnapshotStorage {
 
 /// The replica that has made a snapshot.
 pub(super) trait SnapshotOrigin: Send + Sync {
-    /// Begins to read the bodies in the log, which is pinned until the reader is dropped. This
-    /// blocks the thread.
+    /// Begins to read the bodies in the log. This blocks the thread.
     fn open(self: Arc<Self>) -> io::Result<Box<dyn BodiesReader>>;
 
     /// Whether a read has failed.
@@ -101,6 +100,8 @@ pub(super) trait BodiesSink: Send {
 #[derive(Clone)]
 pub(crate) struct SnapshotData {
     pub files: Vec<SnapshotFile>,
+    /// The snapshot reads no bodies from the log entries up to this index. It is 0 if unknown.
+    pub relocated_index: u64,
     storage: SnapshotStorage,
     /// `None` if the files have all bodies.
     origin: Option<Arc<dyn SnapshotOrigin>>,
@@ -119,7 +120,8 @@ impl SnapshotData {
     /// A snapshot of all files in a directory, which it owns from now on.
     pub(crate) fn of_dir(dir: PathBuf) -> io::Result<Self> {
         let files = files_in(&dir)?;
-        Ok(Self { files, storage: SnapshotStorage::Dir(Arc::new(OwnedDir(dir))), origin: None })
+        let storage = SnapshotStorage::Dir(Arc::new(OwnedDir(dir)));
+        Ok(Self { files, relocated_index: 0, storage, origin: None })
     }
 
     pub(super) fn with_origin(self, origin: Arc<dyn SnapshotOrigin>) -> Self {
@@ -146,7 +148,8 @@ impl SnapshotData {
         }
     }
 
-    /// Begins to read the snapshot with its bodies. This blocks the thread.
+    /// Begins to read the snapshot with its bodies. The caller must pin the log for as long as it
+    /// reads. This blocks the thread.
     pub(crate) fn open(&self) -> io::Result<SnapshotReader> {
         if self.files.is_empty() {
             return Err(io::Error::other("the rows of this replica are damaged"));
@@ -180,7 +183,7 @@ impl SnapshotData {
             .map(|(name, bytes)| SnapshotFile { name: name.clone(), bytes: bytes.len() as u64 });
         let files_in_order = list.collect();
         let storage = SnapshotStorage::Memory(Arc::new(files));
-        Self { files: files_in_order, storage, origin: None }
+        Self { files: files_in_order, relocated_index: 0, storage, origin: None }
     }
 
     /// Reads up to `count` bytes of a file from `offset` on. Fails if the file is shorter than
@@ -413,7 +416,7 @@ impl SnapshotWriter {
                 File::open(&dir.0)?.sync_all()?;
                 let files = files_in(&dir.0)?;
                 let storage = SnapshotStorage::Dir(Arc::new(dir));
-                Ok(SnapshotData { files, storage, origin: None })
+                Ok(SnapshotData { files, storage, relocated_index: 0, origin: None })
             }
             WriterTarget::Memory(files) => Ok(SnapshotData::of_memory(
                 files.into_iter().map(|(name, bytes)| (name, bytes.freeze())).collect(),

@@ -31,7 +31,7 @@ use super::tables::{
 };
 use super::{body_index, live_bytes};
 use crate::limits::MAX_BACKUP_CHUNK_BYTES;
-use crate::log::{LogPin, ShardLog};
+use crate::log::ShardLog;
 
 /// The log and the store that a checkpoint was made of.
 pub(super) struct CheckpointOrigin {
@@ -95,7 +95,7 @@ impl CheckpointOrigin {
         }
 
         if body_index::find(&db, body)? != Some(entry) {
-            let reason = "the log was purged during the copy, as happens on a nearly full disk";
+            let reason = "the log was purged during the copy, because it had grown too long";
             return Err(failed(format!("{reason}; try again")));
         }
         self.quarantine.add(body, entry, &failure);
@@ -105,10 +105,9 @@ impl CheckpointOrigin {
 
 impl SnapshotOrigin for CheckpointOrigin {
     fn open(self: Arc<Self>) -> io::Result<Box<dyn BodiesReader>> {
-        let pin = self.log.pin();
         let (index, chunks) = self.open_index().map_err(|failure| self.fail(None, failure))?;
         let cursor = Mutex::default();
-        Ok(Box::new(LogBodiesReader { source: self, index, chunks, cursor, _pin: pin }))
+        Ok(Box::new(LogBodiesReader { source: self, index, chunks, cursor }))
     }
 
     fn has_failed(&self) -> bool {
@@ -132,7 +131,6 @@ struct LogBodiesReader {
     chunks: Arc<[BodiesChunk]>,
     /// Where the last read ended.
     cursor: Mutex<BodiesCursor>,
-    _pin: LogPin,
 }
 
 /// A position between two records of the file.

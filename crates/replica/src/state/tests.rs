@@ -433,7 +433,6 @@ fn snapshot_has_all_live_bodies() {
     target.add(1..=3);
     let (_, snapshot) = source.rows.checkpoint().expect("a checkpoint");
     let reader = snapshot.open().expect("opened");
-    assert!(source.rows.log.is_pinned());
     // Later changes on the sender do not affect the snapshot.
     source.drop_bodies(1..=30);
     let received = send(&reader, &target.rows, u64::MAX).expect("sent").finish().expect("complete");
