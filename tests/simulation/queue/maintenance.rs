@@ -178,6 +178,28 @@ fn the_leader_purges_its_log_although_the_disks_of_two_followers_hang() {
     assert!(report.violations.is_empty(), "{report}");
 }
 
+/// No relay is better then. Each change of a route would end the calls in flight.
+#[test]
+fn routes_settle_although_all_links_of_a_leader_are_slow() {
+    run(7, 1, async |cluster| {
+        let [leader, ..] = voters(cluster, 1).await;
+        let others = Vec::from_iter(cluster.plan.node_ids().filter(|node| *node != leader));
+        cluster.inject(Fault::Links(Links::throttled(others.clone(), vec![leader])));
+
+        // This fills the links for a while, so that they are probed.
+        join_all(others.iter().map(|node| send(*node, QUEUE, 50_000))).await;
+
+        for round in 0..25 {
+            join_all(others.iter().map(|node| send(*node, QUEUE, 2_000))).await;
+            sleep(SECOND).await;
+
+            let reasons = cluster.status().await.health().reason_lines();
+            let is_relayed = reasons.iter().any(|reason| reason.contains("only through"));
+            assert!(round < 10 || !is_relayed, "in round {round}: {reasons:?}");
+        }
+    });
+}
+
 /// Shrinks a set of limits that includes the length of the log.
 fn keep_logs_short() {
     for seed in 0..64 {

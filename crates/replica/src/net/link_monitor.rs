@@ -3,7 +3,7 @@
 //! ```text
 //!  a request waits for a whole tick ─> probe the route ─ no answer soon ─> probe the other routes too
 //!                                           │                                  │              │
-//!                                      it answers: keep it        another one answers:    none does:
+//!                                      it answers: keep it       only another answers:    none does:
 //!                                                                      take that        the link is broken
 //! ```
 //! A link whose requests are answered is never probed, so this costs a healthy cluster nothing. A
@@ -12,8 +12,8 @@
 //! A probe opens a new connection, and is larger than a jumbo frame in both directions. So it also
 //! fails on a path that drops only large packets, where heartbeats still pass.
 //!
-//! Invariant: a route is given up only for one that has just answered sooner. A peer that is slow
-//! on all routes keeps its connections.
+//! Invariant: a route is given up only if its probe has failed, or for the direct one. That another
+//! route answers sooner means little, because that one does not carry the link's traffic.
 //!
 //! A change of route discards the part of a message that has arrived. So a slow transfer has a
 //! grace period without probes. The period doubles whenever a change interrupts the transfer, and
@@ -384,13 +384,13 @@ impl Prober {
         if matches!(*fallback, MaybeDone::Done(Ok(()))) { Some(current) } else { None }
     }
 
-    /// The `current` route has a head start, and some more time after another one has answered.
+    /// The `current` route if its probe succeeds, or else another one.
     async fn find_route(&self, current: Route) -> Option<Route> {
-        let head_start = self.links.timers.response_timeout() / 2;
         let mut incumbent = pin!(maybe_done(self.probe(current.clone())));
 
-        // The result is read from `incumbent`.
-        let _ = timeout(head_start, &mut incumbent).await;
+        // The probes of other routes would add to the load of a slow link, so they begin late. The
+        // result is read from `incumbent`.
+        let _ = timeout(self.links.timers.response_timeout(), &mut incumbent).await;
         if has_answered(&incumbent) {
             return Some(current);
         }
@@ -401,11 +401,7 @@ impl Prober {
             other = self.find_other_route(&current) => other,
         };
 
-        if other.is_some() {
-            let _ = timeout(head_start / 2, &mut incumbent).await;
-        } else {
-            incumbent.as_mut().await;
-        }
+        incumbent.as_mut().await;
         if has_answered(&incumbent) { Some(current) } else { other }
     }
 
