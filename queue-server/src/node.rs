@@ -123,11 +123,11 @@ impl Node {
 
         self.replica.expect_timer_sources();
         let replicas = self.replica.host_shards(|_| true).await?;
-        tercet_runtime::spawn(take_teams_in_turn(
-            replicas.clone(),
-            Arc::clone(&self.quotas),
-            Arc::clone(&self.data_keys),
-        ));
+        let quotas = Arc::clone(&self.quotas);
+        let data_keys = Arc::clone(&self.data_keys);
+        tercet_runtime::spawn_restarting("timer sources", replicas.clone(), move |replicas| {
+            take_teams_in_turn(replicas, Arc::clone(&quotas), Arc::clone(&data_keys))
+        });
         let _ = self.queue_shards.set(replicas);
 
         self.replica.start_serving();

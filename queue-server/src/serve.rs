@@ -11,12 +11,13 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tercet_admin::NodeKind;
 use tercet_backup::{BackupKeys, check_before_restore};
-use tercet_net::{ConnectionLimiter, Shutdown, TcpListener};
+use tercet_net::{ConnectionLimiter, Shutdown, TcpListener, TlsIdentity};
 use tercet_queue_directory::KeyPair;
 use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
     system_wall_clock,
 };
+use tercet_runtime::{needs_restart, spawn_restarting};
 use tercet_telemetry::MetricsAccess;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
@@ -235,16 +236,16 @@ pub(crate) async fn serve(
         backup_keys.clone(),
     ));
     let data_key_keeper = DataKeyKeeper::new(Arc::clone(&node), &config.data);
-    tercet_runtime::spawn(tls_listeners.identity.clone().watch());
+    spawn_restarting("certificates", tls_listeners.identity.clone(), TlsIdentity::watch);
 
     let (stop, stopped) = watch::channel(false);
     let keys =
         KeyRing::new(Arc::clone(&node), operator_key_pair, config.local_key, config.key_rate);
     let keys = Arc::new(keys.with_any_key(config.is_dev && config.keyless));
-    tercet_runtime::spawn(Arc::clone(&keys).record_uses());
+    spawn_restarting("uses of key pairs", Arc::clone(&keys), KeyRing::record_uses);
 
     let service = QueueService::new(Arc::clone(&node));
-    tercet_runtime::spawn(QuotaMonitor::new(Arc::clone(&node)).run());
+    spawn_restarting("quotas", Arc::clone(&node), |node| QuotaMonitor::new(node).run());
     replica.set_forwarded_call_handler(Arc::new(ForwardedCalls::new(&service)));
 
     let federation = Federation::new(&config.oidc_issuers, Arc::clone(&keys));
@@ -364,22 +365,32 @@ fn new_http_api(
 
 /// Starts the periodic work of a node whose shards are open.
 fn start_maintenance(service: &QueueService, config: &Config) {
-    tercet_runtime::spawn(service.clone().prune());
-    tercet_runtime::spawn(sample_queues(Arc::clone(service.node()), config.data.clone()));
-    tercet_runtime::spawn(run_schedules(service.clone()));
+    let node = service.node();
+    spawn_restarting("pruning", service.clone(), QueueService::prune);
+    spawn_restarting("schedules", service.clone(), run_schedules);
+
+    let data_dir = config.data.clone();
+    spawn_restarting("graphs", Arc::clone(node), move |node| sample_queues(node, data_dir.clone()));
+
     if !config.is_dev {
-        let probes = service.node().address_probes.clone();
-        tercet_runtime::spawn(probes.run(config.public_addresses(), config.data.clone()));
-        tercet_runtime::spawn(log_problems(service.clone()));
-        tercet_runtime::spawn(Arc::clone(service.node()).watch_directory());
-        tercet_runtime::spawn(repair_tls_policies(service.clone()));
+        spawn_restarting("problem log", service.clone(), log_problems);
+        spawn_restarting("directory watch", Arc::clone(node), Node::watch_directory);
+        spawn_restarting("TLS policies", service.clone(), repair_tls_policies);
+
+        let addresses = config.public_addresses();
+        let data_dir = config.data.clone();
+        spawn_restarting("address probes", node.address_probes.clone(), move |probes| {
+            probes.run(addresses.clone(), data_dir.clone())
+        });
     }
 
     let replace_after = match config.replace_after_s {
         0 => None,
         seconds => Some(Duration::from_secs(seconds)),
     };
-    tercet_runtime::spawn(node_replacement::run(service.clone(), replace_after));
+    spawn_restarting("node replacement", service.clone(), move |service| {
+        node_replacement::run(service, replace_after)
+    });
 }
 
 /// Starts a gRPC server on each listener. Returns their tasks.
@@ -419,8 +430,12 @@ async fn watch_issuers(
     mut stopped: watch::Receiver<bool>,
 ) {
     let issuer_warnings = &service.node().issuer_warnings;
+    let report = |warnings| *issuer_warnings.write() = warnings;
+    let watch =
+        async { while needs_restart("OIDC issuers", federation.watch_issuers(report)).await {} };
+
     tokio::select! {
-        () = federation.watch_issuers(|warnings| *issuer_warnings.write() = warnings) => {}
+        () = watch => {}
         _ = stopped.wait_for(|stopped| *stopped) => {}
     }
 }

@@ -159,7 +159,9 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
     let secrets = config.secrets(env_secret)?;
     let metrics_access = tercet_telemetry::MetricsAccess::from_env(config.open_registration)?;
     let tls = TlsSetup::new(&config)?;
-    tercet_runtime::spawn(tls.identity.clone().watch());
+    tercet_runtime::spawn_restarting("certificates", tls.identity.clone(), |identity| {
+        identity.watch()
+    });
 
     let limiter = connection_limiter(&config);
     let shutdown = Shutdown::default();

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join};
 use parking_lot::Mutex;
 use tercet_machine::ShardId;
-use tercet_runtime::run_blocking;
+use tercet_runtime::{run_blocking, spawn_restarting};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -25,7 +25,7 @@ use crate::timers::RaftTimers;
 use crate::volume::{Volume, VolumeSpace};
 
 /// Writes to a disk.
-pub(crate) type Probe = Box<dyn Fn() -> BoxFuture<'static, io::Result<()>> + Send>;
+pub(crate) type Probe = Arc<dyn Fn() -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
 
 /// The results of the probes of one disk.
 pub(crate) struct DiskMonitor {
@@ -81,7 +81,9 @@ impl DiskMonitor {
         });
 
         let monitor = Arc::new(Self { timers, volume, readings });
-        tercet_runtime::spawn(run_probes(Arc::downgrade(&monitor), ticker, probe));
+        spawn_restarting("disk monitor", Arc::downgrade(&monitor), move |monitor| {
+            run_probes(monitor, ticker, Arc::clone(&probe))
+        });
         monitor
     }
 
@@ -185,7 +187,7 @@ async fn run_probes(monitor: Weak<DiskMonitor>, ticker: Ticker, probe: Probe) {
 /// passes an empty job through the log's writer, which may hang while other files do not.
 pub(crate) fn data_dir_probe(file: File, log: Weak<dyn LogEngine>) -> Probe {
     let file = Arc::new(file);
-    Box::new(move || {
+    Arc::new(move || {
         let (sender, logged) = oneshot::channel();
         if let Some(log) = log.upgrade() {
             // A failed log stops the node, so the result is not needed.
@@ -222,7 +224,7 @@ mod tests {
     async fn only_lasting_slowness_makes_a_disk_sick() {
         let write_ms = Arc::new(AtomicU64::new(0));
         let probe_ms = Arc::clone(&write_ms);
-        let probe: Probe = Box::new(move || {
+        let probe: Probe = Arc::new(move || {
             let duration = Duration::from_millis(probe_ms.load(Ordering::Relaxed));
             Box::pin(async move {
                 sleep(duration).await;

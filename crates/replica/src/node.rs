@@ -727,9 +727,10 @@ fn start_link_monitor(
 
     let weak_shards = Arc::downgrade(shards);
     let configured = config.members.clone();
-    tercet_runtime::spawn(monitor_links(Arc::downgrade(links), ticker, move || {
-        member_addresses(&weak_shards, &configured)
-    }));
+    let list_members = move || member_addresses(&weak_shards, &configured);
+    tercet_runtime::spawn_restarting("link monitor", Arc::downgrade(links), move |links| {
+        monitor_links(links, ticker, list_members.clone())
+    });
 }
 
 /// The other nodes of the cluster: those in the directory, or else those of the configuration.

@@ -85,8 +85,12 @@ impl Scrubber {
     pub(crate) fn start(config: ScrubConfig) -> Self {
         let stats = Arc::<Mutex<ScrubStats>>::default();
         let stop = watch::Sender::new(false);
-        let task = ScrubTask { config, stats: Arc::clone(&stats), stop: stop.subscribe() };
-        Self { stats, stop, task: Mutex::new(Some(tercet_runtime::spawn(task.run()))) }
+        let mut scrub = ScrubTask { config, stats: Arc::clone(&stats), stop: stop.subscribe() };
+
+        let task = tercet_runtime::spawn(async move {
+            while tercet_runtime::needs_restart("scrub", scrub.run()).await {}
+        });
+        Self { stats, stop, task: Mutex::new(Some(task)) }
     }
 
     pub(crate) fn stats(&self) -> ScrubStats {
@@ -97,10 +101,9 @@ impl Scrubber {
     pub(crate) async fn stop(&self) {
         self.stop.send_replace(true);
         let task = self.task.lock().take();
-        if let Some(task) = task
-            && let Err(error) = task.await
-        {
-            tracing::error!(%error, "the scrub task has panicked");
+        if let Some(task) = task {
+            // This fails only if the runtime has ended the task already.
+            let _ = task.await;
         }
     }
 }
@@ -115,7 +118,7 @@ struct ScrubTask {
 }
 
 impl ScrubTask {
-    async fn run(mut self) {
+    async fn run(&mut self) {
         let mut pause = self.config.schedule.initial_delay;
         loop {
             if self.pause(pause).await.is_err() {

@@ -10,6 +10,7 @@ compile_error!("the tests need `--cfg tokio_unstable`; unset RUSTFLAGS, or add t
 mod blocking;
 mod client_threads;
 mod fair_pool;
+mod restart;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod tcp;
@@ -19,6 +20,7 @@ use tokio::task::JoinHandle;
 pub use blocking::{is_simulated, run_blocking, run_in_background, run_in_place, run_on_thread};
 pub use client_threads::ClientThreads;
 pub use fair_pool::FairPool;
+pub use restart::{needs_restart, spawn_restarting};
 pub use tcp::{TcpListener, TcpStream};
 
 /// As [`tokio::spawn`]. In a simulation the task pauses and ends with its process.

@@ -96,7 +96,9 @@ pub(crate) async fn run(
     let resolver = tercet_runtime::spawn(async move {
         loop {
             sleep(RESOLVE_INTERVAL).await;
-            resolve_nodes(&node, &filter, &configured_nodes, &mut addresses).await;
+            let resolve = resolve_nodes(&node, &filter, &configured_nodes, &mut addresses);
+            // The next round repeats it in any case.
+            tercet_runtime::needs_restart("addresses of the nodes", resolve).await;
         }
     });
 

@@ -16,7 +16,6 @@ use tercet_backup::Restoration;
 use tercet_machine::{Machine, ShardId};
 use tercet_replica::{RaftGroup, RaftNode, Replicas, StartError};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::app::App;
@@ -196,7 +195,6 @@ async fn serve(
         }
         () = stopped(&mut stop) => {}
         never = hand_over_while_halted(&app.replica, &set.shards) => match never {},
-        never = log_failed_workers(id, &mut workers) => match never {},
     }
 
     drop(served);
@@ -231,15 +229,4 @@ async fn hand_over_while_halted(node: &Arc<RaftNode>, shards: &SetShards) -> Inf
 
         sleep(HALT_CHECK_INTERVAL).await;
     }
-}
-
-/// Logs each worker of a set that panics. The node keeps serving, because the same data would
-/// make the worker panic on the other nodes too.
-async fn log_failed_workers(set: SetId, workers: &mut JoinSet<()>) -> Infallible {
-    while let Some(exit) = workers.join_next().await {
-        if let Err(error) = exit {
-            tracing::error!(set = set.0, %error, "a worker has failed; restart this node");
-        }
-    }
-    std::future::pending().await
 }

@@ -12,10 +12,12 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use redpacket_ledger::ORDER_EVENTS;
 use tercet_backup::Restoration;
 use tercet_client::Delivery;
 use tercet_machine::OutboxStream;
+use tercet_runtime::needs_restart;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -45,7 +47,7 @@ pub(super) fn start(
     set: &Set,
     encode: JournalEncoder,
     restoration: Option<Restoration>,
-    stop: &watch::Receiver<bool>,
+    stop: &Stop,
 ) -> JoinSet<()> {
     let mut workers = Workers { tasks: JoinSet::new(), shards: &set.shards, stop };
     let config = &app.config;
@@ -54,14 +56,12 @@ pub(super) fn start(
 
     // The default outbox stream carries packet payments; `ORDER_EVENTS` carries webhooks.
     for stream in [OutboxStream::default(), ORDER_EVENTS] {
-        let relay = outbox_relay::relay(
-            Arc::clone(ledger),
-            stream,
-            queues.clone(),
-            pay.webhooks.clone(),
-            stop.clone(),
-        );
-        workers.spawn(relay);
+        let ledger = Arc::clone(ledger);
+        let queues = queues.clone();
+        let webhooks = pay.webhooks.clone();
+        workers.spawn("outbox relay", move |stop| {
+            outbox_relay::relay(Arc::clone(&ledger), stream, queues.clone(), webhooks.clone(), stop)
+        });
     }
 
     if let Some(topic) = &config.journal_topic {
@@ -71,7 +71,7 @@ pub(super) fn start(
             topic: queues.name(topic),
             encode,
         };
-        workers.spawn(publisher.run(stop.clone()));
+        workers.spawn("journal publisher", move |stop| publisher.clone().run(stop));
     }
 
     let packet_creator = pay.packet_sender.packet_creator.clone();
@@ -80,16 +80,17 @@ pub(super) fn start(
         packet_creator: packet_creator.clone(),
         payments: pay.orphaned_payments.clone(),
     };
-    workers.spawn(search.run(stop.clone()));
+    workers.spawn("search for orphans", move |stop| search.clone().run(stop));
 
-    workers.tasks.spawn(Arc::clone(&set.auditor).run(stop.clone()));
+    let auditor = Arc::clone(&set.auditor);
+    workers.spawn_now("audit", move |stop| Arc::clone(&auditor).run(stop));
+
+    let shard = Arc::clone(packets);
+    let retention_ms = config.packet_retention_ms;
     let checkpoints = set.auditor.checkpoints();
-    workers.spawn(retention::run(
-        Arc::clone(packets),
-        config.packet_retention_ms,
-        checkpoints,
-        stop.clone(),
-    ));
+    workers.spawn("retention of packets", move |stop| {
+        retention::run(Arc::clone(&shard), retention_ms, checkpoints.clone(), stop)
+    });
 
     let credit_worker = Arc::new(CreditWorker::new(tenpay, app.load.clone()));
     let sweep = ClaimSweep {
@@ -100,59 +101,90 @@ pub(super) fn start(
         refunds: PacketRefunds { ledger_writer: tenpay.ledger_writer.for_workers() },
         resend_after_ms: config.resend_after_ms,
     };
-    workers.spawn(sweep.run(stop.clone()));
-    workers.spawn(Arc::clone(&tenpay.suspended).run(stop.clone()));
+    workers.spawn("sweep of claims", move |stop| sweep.clone().run(stop));
 
-    workers.spawn(consume(queues.clone(), CREDITS, stop.clone(), move |delivery| {
+    let suspended = Arc::clone(&tenpay.suspended);
+    workers.spawn("sweep of the suspense account", move |stop| Arc::clone(&suspended).run(stop));
+
+    workers.spawn_consumer(queues.clone(), CREDITS, move |delivery| {
         Arc::clone(&credit_worker).handle(delivery)
-    }));
+    });
     let packet_creator = Arc::new(packet_creator);
-    workers.spawn(consume(queues.clone(), PACKET_PAID, stop.clone(), move |delivery| {
+    workers.spawn_consumer(queues.clone(), PACKET_PAID, move |delivery| {
         Arc::clone(&packet_creator).handle(delivery)
-    }));
+    });
 
-    workers.tasks.spawn(queues.clone().watch(restoration, stop.clone()));
+    let watched = queues.clone();
+    workers.spawn_now("queue watch", move |stop| watched.clone().watch(restoration.clone(), stop));
 
     let queues = queues.clone();
-    let mut stopped = stop.clone();
-    workers
-        .spawn(async move { queues.create_queue(&queues.name(DEAD_WEBHOOKS), &mut stopped).await });
+    workers.spawn("creation of queues", move |stop| create_dead_webhooks(queues.clone(), stop));
 
     workers.tasks
 }
 
+/// Tells a worker to stop, by becoming true.
+type Stop = watch::Receiver<bool>;
+
+/// Each worker is started again after a panic.
 struct Workers<'a> {
     tasks: JoinSet<()>,
     shards: &'a Arc<SetShards>,
-    stop: &'a watch::Receiver<bool>,
+    stop: &'a Stop,
 }
 
 impl Workers<'_> {
-    /// Starts a task as soon as the set is not suspended. An activated set is never suspended
-    /// again.
-    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
-        let shards = Arc::clone(self.shards);
-        let mut stop = self.stop.clone();
-        let task = Box::pin(task);
+    /// Starts a worker, even while the set is suspended.
+    fn spawn_now<F>(&mut self, name: &'static str, run: impl Fn(Stop) -> F + Send + 'static)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let name = format!("{name} of set {}", self.shards.id.0);
+        let stop = self.stop.clone();
+        self.tasks
+            .spawn(async move { while needs_restart(&name, Box::pin(run(stop.clone()))).await {} });
+    }
 
-        self.tasks.spawn(async move {
-            while shards.may_be_restored() {
-                if timeout(ACTIVATION_POLL, stop.wait_for(|stopped| *stopped)).await.is_ok() {
-                    return;
-                }
-            }
-            task.await;
+    /// Starts a worker as soon as the set is not suspended. An activated set is never suspended
+    /// again.
+    fn spawn<F>(&mut self, name: &'static str, run: impl Fn(Stop) -> F + Send + 'static)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let shards = Arc::clone(self.shards);
+        self.spawn_now(name, move |stop| {
+            let task = Box::pin(run(stop.clone()));
+            run_when_active(Arc::clone(&shards), stop, task)
         });
+    }
+
+    /// As [`Self::spawn`], for a consumer of the set's queue for `purpose`.
+    fn spawn_consumer<H, W, E>(&mut self, queues: Queues, purpose: &'static str, handle: H)
+    where
+        H: Fn(Delivery) -> W + Clone + Send + Sync + 'static,
+        W: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display + Send + 'static,
+    {
+        self.spawn(purpose, move |stop| consume(queues.clone(), purpose, stop, handle.clone()));
     }
 }
 
+async fn run_when_active(shards: Arc<SetShards>, mut stop: Stop, task: BoxFuture<'static, ()>) {
+    while shards.may_be_restored() {
+        if timeout(ACTIVATION_POLL, stop.wait_for(|stopped| *stopped)).await.is_ok() {
+            return;
+        }
+    }
+    task.await;
+}
+
+async fn create_dead_webhooks(queues: Queues, mut stop: Stop) {
+    queues.create_queue(&queues.name(DEAD_WEBHOOKS), &mut stop).await;
+}
+
 /// Creates a queue if necessary, and consumes it until `stop`. After a failure it starts again.
-async fn consume<H, W, E>(
-    queues: Queues,
-    purpose: &'static str,
-    mut stop: watch::Receiver<bool>,
-    handle: H,
-) where
+async fn consume<H, W, E>(queues: Queues, purpose: &'static str, mut stop: Stop, handle: H)
+where
     H: Fn(Delivery) -> W + Clone + Send + Sync + 'static,
     W: Future<Output = Result<(), E>> + Send + 'static,
     E: Display + Send + 'static,

@@ -17,6 +17,7 @@ use crate::sets::PacketShard;
 use crate::tenpay::ledger_writer::LedgerWriter;
 
 /// Books refunds, then marks them in their packet's shard.
+#[derive(Clone)]
 pub(crate) struct PacketRefunds {
     pub(crate) ledger_writer: LedgerWriter,
 }

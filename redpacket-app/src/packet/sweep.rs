@@ -35,6 +35,7 @@ use crate::tenpay::credit_status::CreditStatusUpdater;
 use crate::tenpay::credit_worker::CreditWorker;
 
 /// The sweep of one packet shard.
+#[derive(Clone)]
 pub(crate) struct ClaimSweep {
     pub(crate) shard: Arc<PacketShard>,
     pub(crate) queues: Queues,

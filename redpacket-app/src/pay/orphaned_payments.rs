@@ -52,6 +52,7 @@ impl OrphanedPayments {
 }
 
 /// The search in one shard.
+#[derive(Clone)]
 pub(crate) struct OrphanSearch {
     pub(crate) shard: Arc<LedgerShard>,
     pub(crate) packet_creator: PacketCreator,

@@ -16,6 +16,7 @@ use redpacket_ledger::{
     BatchItem, Command, Effect, JournalNumber, Operation, OperationResult, Reply, ReplyBody,
 };
 use tercet_machine::TimestampMs;
+use tercet_runtime::needs_restart;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
@@ -95,10 +96,14 @@ type ProposedAt = Arc<Mutex<Option<Instant>>>;
 impl LedgerBatcher {
     /// Starts the background task of a shard; it ends with the last clone.
     pub(crate) fn start(shard: Arc<LedgerShard>) -> Self {
-        let (requests, receiver) = mpsc::channel(MAX_BATCH_REQUESTS_WAITING);
+        let (requests, mut receiver) = mpsc::channel(MAX_BATCH_REQUESTS_WAITING);
         let proposed_at = ProposedAt::default();
-        tercet_runtime::spawn(run(shard, receiver, Arc::clone(&proposed_at)));
-        Self { requests, proposed_at }
+        let batcher = Self { requests, proposed_at: Arc::clone(&proposed_at) };
+
+        tercet_runtime::spawn(async move {
+            while needs_restart("ledger batcher", run(&shard, &mut receiver, &proposed_at)).await {}
+        });
+        batcher
     }
 
     /// For how long a batch has been without an answer.
@@ -148,9 +153,9 @@ fn encoded_bytes(item: &BatchItem) -> usize {
 
 /// Collects the waiting requests into batches and proposes them, until all senders are gone.
 async fn run(
-    shard: Arc<LedgerShard>,
-    mut requests: mpsc::Receiver<BatchRequest>,
-    proposed_at: ProposedAt,
+    shard: &Arc<LedgerShard>,
+    requests: &mut mpsc::Receiver<BatchRequest>,
+    proposed_at: &ProposedAt,
 ) {
     let in_flight = Arc::new(Semaphore::new(MAX_BATCHES_IN_FLIGHT as usize));
     let mut leftover = None;
@@ -175,10 +180,10 @@ async fn run(
         if !batch.is_empty() {
             proposed_at.lock().get_or_insert_with(Instant::now);
             tercet_runtime::spawn(propose(
-                Arc::clone(&shard),
+                Arc::clone(shard),
                 batch,
                 permits,
-                Arc::clone(&proposed_at),
+                Arc::clone(proposed_at),
             ));
         }
     }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use redpacket_ledger::ShareId;
 use redpacket_packets::{Command, Credit, CreditState, PacketId, Reply, read};
 use tercet_replica::Urgency;
+use tercet_runtime::needs_restart;
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::failure::{Failure, unexpected};
@@ -27,9 +28,13 @@ pub(crate) struct CreditStatusUpdater {
 impl CreditStatusUpdater {
     /// Starts the background task; it ends with the last clone.
     pub(crate) fn start(shard: Arc<PacketShard>) -> Self {
-        let (background, updates) = mpsc::channel(MAX_STATUS_UPDATES_WAITING);
-        tercet_runtime::spawn(run(Arc::clone(&shard), updates));
-        Self { shard, background }
+        let (background, mut updates) = mpsc::channel(MAX_STATUS_UPDATES_WAITING);
+        let updater = Self { shard: Arc::clone(&shard), background };
+
+        tercet_runtime::spawn(async move {
+            while needs_restart("status of credits", run(&shard, &mut updates)).await {}
+        });
+        updater
     }
 
     /// The credit of a share with its status, or `None` if nobody has opened the share.
@@ -82,12 +87,12 @@ impl CreditStatusUpdater {
 }
 
 /// Proposes the background updates, with a limit on how many are in flight.
-async fn run(shard: Arc<PacketShard>, mut updates: mpsc::Receiver<Command>) {
+async fn run(shard: &Arc<PacketShard>, updates: &mut mpsc::Receiver<Command>) {
     let in_flight = Arc::new(Semaphore::new(MAX_STATUS_UPDATES_IN_FLIGHT));
     while let Some(command) = updates.recv().await {
         let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return };
 
-        let shard = Arc::clone(&shard);
+        let shard = Arc::clone(shard);
         tercet_runtime::spawn(async move {
             if let Err(failure) = update(&shard, Urgency::Deferred, command).await {
                 tracing::debug!(%failure, "status update failed; the sweep will retry");

@@ -30,6 +30,7 @@ use crate::sets::LedgerShard;
 pub(crate) type JournalEncoder = fn(&JournalPage, JournalNumber) -> Bytes;
 
 /// Publishes the journal of one shard.
+#[derive(Clone)]
 pub(crate) struct JournalPublisher {
     pub(crate) shard: Arc<LedgerShard>,
     pub(crate) queues: Queues,

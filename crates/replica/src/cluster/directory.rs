@@ -13,6 +13,7 @@ use std::time::Duration;
 use tercet_machine::limits::{MAX_SHARDS, MAX_ZONE_BYTES};
 use tercet_machine::placement::{Candidate, place_unit};
 use tercet_machine::{Command, Machine, RequestId, ShardId, SystemCommand, Topology, Unit};
+use tercet_runtime::spawn_restarting;
 use tokio::time::sleep;
 
 use crate::Urgency;
@@ -69,7 +70,7 @@ impl RaftNode {
         let directory: RaftGroup<D> = self.add_shard(ShardId::DIRECTORY).await?;
         let config = self.config.clone();
         let keeper = Keeper { directory: directory.clone(), config, initial_units, replicas };
-        tercet_runtime::spawn(async move {
+        spawn_restarting("topology", Arc::new(keeper), |keeper| async move {
             tokio::select! {
                 () = keeper.run() => {}
                 () = keeper.directory.wait_closed() => {}

@@ -259,7 +259,7 @@ impl<M: Machine> SimulatedCluster<M> {
         };
 
         let ticker = Ticker::new(Instant::now(), timers);
-        DiskMonitor::start(timers, ticker, volume, Box::new(probe))
+        DiskMonitor::start(timers, ticker, volume, Arc::new(probe))
     }
 
     /// Starts a node from its disk. Does nothing if the node is running.

@@ -111,7 +111,9 @@ fn standard_services(
     audience: Audience,
 ) -> Result<Routes, tonic_reflection::server::Error> {
     let (reporter, health) = tonic_health::server::health_reporter();
-    tercet_runtime::spawn(report_health(service.clone(), reporter));
+    tercet_runtime::spawn_restarting("gRPC health", service.clone(), move |service| {
+        report_health(service, reporter.clone())
+    });
 
     let max_bytes = MAX_GRPC_ANONYMOUS_REQUEST_BYTES;
     Ok(Routes::new(health.max_decoding_message_size(max_bytes))

@@ -112,7 +112,10 @@ pub(crate) async fn serve(
     let reflection_v1 = reflection().build_v1()?;
     let reflection_v1alpha = reflection().build_v1alpha()?;
     let (reporter, health_service) = tonic_health::server::health_reporter();
-    tercet_runtime::spawn(report_health(Arc::clone(&app_cell), shutdown.clone(), reporter));
+    let app = Arc::clone(&app_cell);
+    tercet_runtime::spawn_restarting("gRPC health", shutdown.clone(), move |shutdown| {
+        report_health(Arc::clone(&app), shutdown, reporter.clone())
+    });
 
     let api = ApiService::new(Arc::clone(&app_cell))
         .with_status_of(opened)
