@@ -154,9 +154,15 @@ impl LogEngine for SegmentLog {
         while next < to {
             let Some(run) = self.find_run(shard, next, to)? else { break };
             let end = self.index.read().synced_end_of(&run.segment);
-            let mut blocks = BlockReader::up_to(&run.segment, end)?;
+            let mut blocks = BlockReader::for_entries(&run.segment, end)?;
 
             for offset in &run.offsets {
+                // A frame that exceeds the limit may be large, so it is not read.
+                bytes += blocks.header(*offset)?.map_or(0, |header| header.frame_bytes as usize);
+                if bytes > max_bytes && !frames.is_empty() {
+                    return Ok(frames);
+                }
+
                 let record = blocks.record(*offset)?;
                 let frame = record.filter(|(header, _)| {
                     header.kind == RecordKind::Entry && header.shard == shard
@@ -169,10 +175,6 @@ impl LogEngine for SegmentLog {
                     return Err(run.segment.damaged(what));
                 };
 
-                bytes += frame.len();
-                if bytes > max_bytes && !frames.is_empty() {
-                    return Ok(frames);
-                }
                 frames.push(frame);
                 next += 1;
             }

@@ -27,13 +27,16 @@ use super::record::{
 use super::writer::log_position;
 use crate::log::sync_marker::LogExtent;
 
-/// The least number of bytes that a [`BlockReader`] reads at a time.
-const BLOCK_BYTES: usize = 1024 * 1024;
+/// The least number of bytes that a [`BlockReader`] reads at a time, to scan a whole segment.
+const SCAN_BLOCK_BYTES: usize = 1024 * 1024;
+/// The same for entries that the caller keeps. Each of them keeps its whole block in memory.
+const ENTRY_BLOCK_BYTES: usize = 8 * 1024;
 
 /// Reads a segment in blocks.
 pub(super) struct BlockReader<'a> {
     segment: &'a Segment,
     file_bytes: u64,
+    min_block_bytes: usize,
     block: Bytes,
     block_offset: u64,
 }
@@ -43,7 +46,13 @@ impl<'a> BlockReader<'a> {
     /// records.
     pub(super) fn up_to(segment: &'a Segment, end: u64) -> io::Result<Self> {
         let file_bytes = segment.file.bytes()?.min(end);
-        Ok(Self { segment, file_bytes, block: Bytes::new(), block_offset: 0 })
+        let min_block_bytes = SCAN_BLOCK_BYTES;
+        Ok(Self { segment, file_bytes, min_block_bytes, block: Bytes::new(), block_offset: 0 })
+    }
+
+    /// As [`Self::up_to`], in small blocks, for single entries.
+    pub(super) fn for_entries(segment: &'a Segment, end: u64) -> io::Result<Self> {
+        Ok(Self { min_block_bytes: ENTRY_BLOCK_BYTES, ..Self::up_to(segment, end)? })
     }
 
     /// `count` bytes from `offset` on, or fewer at the end of the file.
@@ -55,7 +64,8 @@ impl<'a> BlockReader<'a> {
 
         let block_end = self.block_offset + self.block.len() as u64;
         if offset < self.block_offset || end > block_end {
-            let new_end = end.max(offset.saturating_add(BLOCK_BYTES as u64)).min(self.file_bytes);
+            let min_end = offset.saturating_add(self.min_block_bytes as u64);
+            let new_end = end.max(min_end).min(self.file_bytes);
             let bytes = usize::try_from(new_end - offset).map_err(io::Error::other)?;
             self.block = self.segment.read(offset, bytes)?;
             self.block_offset = offset;
@@ -66,16 +76,19 @@ impl<'a> BlockReader<'a> {
         Ok(self.block.slice(from..to))
     }
 
+    /// The header of the record at `offset`. Returns `None` if it is invalid.
+    pub(super) fn header(&mut self, offset: u32) -> io::Result<Option<RecordHeader>> {
+        let prefix = self.read(u64::from(offset), RECORD_PREFIX_BYTES)?;
+        Ok(RecordHeader::read(&prefix, self.segment.header.salt, offset))
+    }
+
     /// The header and the frame of the record at `offset`. Returns `None` if the header is invalid,
     /// or if the file ends within the record.
     pub(super) fn record(&mut self, offset: u32) -> io::Result<Option<(RecordHeader, Bytes)>> {
-        let offset_u64 = u64::from(offset);
-        let prefix = self.read(offset_u64, RECORD_PREFIX_BYTES)?;
-        let salt = self.segment.header.salt;
-        let Some(header) = RecordHeader::read(&prefix, salt, offset) else { return Ok(None) };
+        let Some(header) = self.header(offset)? else { return Ok(None) };
 
         let frame_bytes = header.frame_bytes as usize;
-        let frame = self.read(offset_u64 + RECORD_HEADER_BYTES as u64, frame_bytes)?;
+        let frame = self.read(u64::from(offset) + RECORD_HEADER_BYTES as u64, frame_bytes)?;
         if frame.len() != frame_bytes {
             return Ok(None);
         }
@@ -184,7 +197,7 @@ fn scan_records(segment: Segment, index: &mut SegmentIndex) -> io::Result<u64> {
 fn find_later_write(blocks: &mut BlockReader<'_>, offset: u32) -> io::Result<Option<u32>> {
     let mut block_offset = offset as usize + ALIGNMENT;
     loop {
-        let block = blocks.read(block_offset as u64, BLOCK_BYTES)?;
+        let block = blocks.read(block_offset as u64, SCAN_BLOCK_BYTES)?;
         if block.is_empty() {
             return Ok(None);
         }

@@ -210,6 +210,33 @@ fn reads_continue_in_the_next_segment_and_stop_at_the_limit() {
     assert!((36..40).contains(&within), "{within} is among the last 1000 bytes");
 }
 
+/// The bytes that this thread has read from files.
+fn bytes_read_by_thread() -> usize {
+    let counters = fs::read_to_string("/proc/thread-self/io").expect("the counters of the thread");
+    let line = counters.lines().find_map(|line| line.strip_prefix("rchar: "));
+    line.expect("a line with rchar").parse().expect("a number")
+}
+
+/// Frames share the memory into which they were read. So this limits what they keep, too.
+#[test]
+fn a_read_loads_little_more_than_the_entries_that_it_returns() {
+    let work = temp_dir();
+    let log = SegmentLog::open(&work.path().join("log"), Arc::default()).expect("a new log opens");
+    let sizes = [100, 200_000, 10_000, 20_000, 1_000_000].repeat(4);
+    let ops = (0..).zip(&sizes).map(|(index, bytes)| append(1, index, *bytes));
+    submit(&log, SHARDS[1], ops.collect()).expect("written");
+
+    let end = sizes.len() as u64;
+    for from in 0..end {
+        let before = bytes_read_by_thread();
+        let frames = log.read(SHARDS[1], from, end, 128 * 1024).expect("read");
+        let loaded = bytes_read_by_thread() - before;
+
+        let returned: usize = frames.iter().map(Bytes::len).sum();
+        assert!(loaded <= returned + 32 * 1024, "{loaded} bytes for {returned}, from entry {from}");
+    }
+}
+
 #[test]
 fn segments_are_deleted_when_no_shard_needs_them() {
     let work = temp_dir();
