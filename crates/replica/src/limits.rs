@@ -15,7 +15,7 @@ pub const MAX_MEMBERS: usize = 512;
 pub const MIN_REPLICAS: usize = 3;
 /// Bytes of a node's address.
 pub const MAX_NODE_ADDRESS_BYTES: usize = 256;
-/// The highest Raft term that a peer could send in 1970; see [`max_term`].
+/// The base of [`max_term`]. Elections never reach it.
 const MAX_TERM_AT_EPOCH: u64 = u64::MAX / 2;
 /// Bytes of entries in one append request. A larger entry is sent alone. Requests are pipelined.
 pub const MAX_APPEND_BYTES: usize = 128 * 1024;
@@ -269,9 +269,11 @@ pub const fn reserved_descriptors(shards: usize) -> usize {
     PER_PROCESS + shards * PER_SHARD
 }
 
-/// The highest Raft term that a peer may send at `now_ms`, a time since the Unix epoch. Elections
-/// never reach it, but a hostile member can send it. It rises by a million each second, so that
-/// there is room for elections and a recovery even then.
+/// The highest Raft term that a peer may send at `now_ms`, a time since the Unix epoch.
+///
+/// Raft panics when a term overflows. A fixed limit would let a hostile member block all elections,
+/// by sending exactly that term. So the limit rises by a million each second. A node whose clock
+/// lags refuses such a term until its clock has caught up.
 pub(crate) const fn max_term(now_ms: u64) -> u64 {
     MAX_TERM_AT_EPOCH + now_ms * 1_000
 }

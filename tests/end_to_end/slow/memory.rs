@@ -1,8 +1,7 @@
 //! A node's memory does not grow with its backlog, or with what it has to catch up on.
 //!
-//! The queue is filled twice. The first fill warms the caches, and the second must add little
-//! memory. Only anonymous memory is compared, because the kernel decides how much of the binary is
-//! resident. The test needs jemalloc, which returns unused pages.
+//! Only anonymous memory is compared, because the kernel decides how much of the binary is
+//! resident. The tests need jemalloc, which returns unused pages.
 
 use std::fs;
 use std::path::Path;
@@ -69,6 +68,8 @@ async fn fill_queue(client: &Client) {
     }
 }
 
+/// The queue is filled twice. The first fill warms the caches, and the second must add little
+/// memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn memory_does_not_grow_with_the_backlog() {
     let cluster = LocalCluster::start();
@@ -88,6 +89,7 @@ async fn memory_does_not_grow_with_the_backlog() {
     assert!(after <= MAX_ANONYMOUS_BYTES, "{after} bytes exceed the memory budgets");
 }
 
+/// The messages are all live, so the leader keeps their entries, and sends no snapshot.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_catches_up_on_large_entries_in_bounded_memory() {
     const MAX_BYTES: u64 = 140 * 1024 * 1024;

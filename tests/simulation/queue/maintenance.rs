@@ -155,7 +155,7 @@ fn the_leader_purges_its_log_although_the_disk_of_a_follower_hangs() {
     assert!(report.violations.is_empty(), "{report}");
 }
 
-/// Each of them is sent one snapshot after the other, so that one transfer is always open.
+/// Each of the two followers is sent one snapshot after the other, so that one transfer is always open.
 #[test]
 fn the_leader_purges_its_log_although_the_disks_of_two_followers_hang() {
     let hang = async |cluster: &Cluster| {
@@ -178,7 +178,7 @@ fn the_leader_purges_its_log_although_the_disks_of_two_followers_hang() {
     assert!(report.violations.is_empty(), "{report}");
 }
 
-/// No relay is better then. Each change of a route would end the calls in flight.
+/// No relay is better than such a link. Each change of a route would end the calls in flight.
 #[test]
 fn routes_settle_although_all_links_of_a_leader_are_slow() {
     run(7, 1, async |cluster| {
@@ -190,12 +190,16 @@ fn routes_settle_although_all_links_of_a_leader_are_slow() {
         join_all(others.iter().map(|node| send(*node, QUEUE, 50_000))).await;
 
         for round in 0..25 {
-            join_all(others.iter().map(|node| send(*node, QUEUE, 2_000))).await;
+            let sends = join_all(others.iter().map(|node| send(*node, QUEUE, 2_000))).await;
             sleep(SECOND).await;
+            if round < 10 {
+                continue;
+            }
 
-            let reasons = cluster.status().await.health().reason_lines();
-            let is_relayed = reasons.iter().any(|reason| reason.contains("only through"));
-            assert!(round < 10 || !is_relayed, "in round {round}: {reasons:?}");
+            assert!(sends.iter().all(Result::is_ok), "in round {round}: {sends:?}");
+            for status in cluster.status().await.responding() {
+                assert_eq!(status.link_faults, [], "in round {round}");
+            }
         }
     });
 }

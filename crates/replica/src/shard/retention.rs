@@ -11,7 +11,8 @@
 //! The kept part serves followers that were away briefly. It may be larger as long as live bodies
 //! make up at least half of it, so that a backlog of messages is not copied. For a slow member, up to
 //! `MAX_LOG_RETENTION_FACTOR` times as much is kept. A member that needs more gets a snapshot.
-//! While that is sent, the same amount is kept after its last entry (see [`crate::log::Pinned`]).
+//! A snapshot in transfer pins the entries whose bodies it reads. The pin expires once that much log
+//! follows the snapshot (see [`crate::log::Pinned`]).
 //!
 //! All these sizes shrink with the volume and with its free space (see [`crate::volume`]). The row
 //! store is compacted after bodies were deleted, and when space is short. Neither needs new writes.

@@ -133,7 +133,8 @@ impl RaftStateMachine<Config> for ApplyLoop {
                 let (entry, responder) = item?;
                 self.next_index = entry.log_id.index + 1;
                 // After a halted replica was rebuilt from a snapshot, its rows can already include
-                // entries that Raft passes only now.
+                // entries that Raft passes only now. A replica that is still halted applies none,
+                // so it need not read them.
                 if Some(entry.log_id) > applied && self.state.halted_at().is_none() {
                     let entry = self.log.complete_prefetched(entry).await?;
                     bytes += payload_bytes(&entry);

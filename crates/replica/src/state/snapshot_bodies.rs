@@ -95,8 +95,10 @@ impl CheckpointOrigin {
         }
 
         if body_index::find(&db, body)? != Some(entry) {
-            let reason = "the log was purged during the copy, because it had grown too long";
-            return Err(failed(format!("{reason}; try again")));
+            return Err(failed(
+                "the log was purged during the copy: the disk is nearly full, or a snapshot was \
+                 slower than the new writes; try again",
+            ));
         }
         self.quarantine.add(body, entry, &failure);
         Err(failure)
