@@ -277,13 +277,7 @@ pub(crate) async fn serve(
         node.open_shards(&config).await?;
         start_scheduler(&node, &config).map_err(io("starting the backups"))?;
         start_maintenance(&service, &config);
-        tercet_runtime::spawn(push::run(
-            Arc::clone(&node),
-            push::AddressFilter::new(&config.push_allow),
-            config.nodes(),
-            push_tls,
-            stopped,
-        ));
+        start_pushes(&node, &config, push_tls, stopped);
 
         let Config { grpc, http, tcp, .. } = &config;
         tracing::info!(node = config.node, %grpc, %http, tcp = tcp.map(tracing::field::display), "serving");
@@ -390,6 +384,20 @@ fn start_maintenance(service: &QueueService, config: &Config) {
     };
     spawn_restarting("node replacement", service.clone(), move |service| {
         node_replacement::run(service, replace_after)
+    });
+}
+
+/// Starts the deliveries to HTTP subscribers, which run until `stopped` is true.
+fn start_pushes(
+    node: &Arc<Node>,
+    config: &Config,
+    tls: push::TlsClient,
+    stopped: watch::Receiver<bool>,
+) {
+    let filter = push::AddressFilter::new(&config.push_allow);
+    let nodes = config.nodes();
+    spawn_restarting("pushes", Arc::clone(node), move |node| {
+        push::run(node, filter.clone(), nodes.clone(), tls.clone(), stopped.clone())
     });
 }
 

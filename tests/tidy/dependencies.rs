@@ -23,7 +23,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("tercet-recorder", &["tercet-machine"]),
     ("tercet-wait", &[]),
     ("tercet-admin", &["tercet-machine", "tercet-proto"]),
-    ("tercet-backup", &["tercet-admin", "tercet-http-client", "tercet-proto", "tercet-tls"]),
+    (
+        "tercet-backup",
+        &["tercet-admin", "tercet-http-client", "tercet-proto", "tercet-runtime", "tercet-tls"],
+    ),
     ("tercet-replica", &["tercet-machine", "tercet-net", "tercet-runtime", "tercet-wait"]),
     ("tercet-telemetry", &["tercet-proto", "tercet-wait"]),
     (

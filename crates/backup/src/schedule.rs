@@ -12,6 +12,7 @@ use futures::FutureExt as _;
 use futures::future::join;
 use parking_lot::Mutex;
 use tercet_proto::admin::v1::BackupStatus;
+use tercet_runtime::needs_restart;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -125,9 +126,13 @@ async fn watch_directory(location: Location, status: Arc<Mutex<BackupStatus>>) {
 
     loop {
         // An error is ignored here, because the next backup reports it.
-        let id = async { Target::create(&location)?.id().await }.await;
-        status.lock().directory_id = id.unwrap_or(0);
-        sleep(DIRECTORY_CHECK_INTERVAL).await;
+        let check = async {
+            let id = async { Target::create(&location)?.id().await }.await;
+            status.lock().directory_id = id.unwrap_or(0);
+        };
+        if !needs_restart("directory of backups", check).await {
+            sleep(DIRECTORY_CHECK_INTERVAL).await;
+        }
     }
 }
 
@@ -145,6 +150,13 @@ struct Worker<H> {
 
 impl<H: ScheduleHost> Worker<H> {
     async fn run(mut self) {
+        while needs_restart("backups", self.back_up_when_due()).await {
+            "the schedule of backups has panicked; see the log of its node"
+                .clone_into(&mut self.status.lock().error);
+        }
+    }
+
+    async fn back_up_when_due(&mut self) {
         loop {
             sleep(SCHEDULE_POLL_INTERVAL).await;
             let Some((turn, cluster)) = self.host.turn() else {

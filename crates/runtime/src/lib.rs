@@ -1,7 +1,9 @@
 //! Tasks and sockets: the parts of tokio that a simulation replaces.
 //!
-//! A server starts its tasks and opens its sockets here. In production each function is tokio's
-//! own. With the feature `simulation`, code that runs in a simulated process gets simulated ones.
+//! A server starts its tasks and opens its sockets here. In production they are tokio's own.
+//! With the feature `simulation`, code that runs in a simulated process gets simulated ones.
+//!
+//! A task that runs for as long as its node is started with [`spawn_restarting`].
 
 // rustdoc does not get the flags of .cargo/config.toml.
 #[cfg(all(feature = "simulation", not(any(tokio_unstable, doc, doctest))))]

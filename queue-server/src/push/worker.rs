@@ -92,20 +92,20 @@ pub(crate) async fn run(
     }
 
     let client = PushClient::new(filter.clone(), tls, Resolver::default());
-    let dispatchers = tercet_runtime::spawn(run_dispatchers(Arc::clone(&node), client));
-    let resolver = tercet_runtime::spawn(async move {
+    let dispatchers = run_dispatchers(Arc::clone(&node), client);
+    let resolver = async {
         loop {
             sleep(RESOLVE_INTERVAL).await;
-            let resolve = resolve_nodes(&node, &filter, &configured_nodes, &mut addresses);
-            // The next round repeats it in any case.
-            tercet_runtime::needs_restart("addresses of the nodes", resolve).await;
+            resolve_nodes(&node, &filter, &configured_nodes, &mut addresses).await;
         }
-    });
+    };
 
-    // A closed channel means that the node is gone, so it stops the pushers too.
-    let _ = stopped.wait_for(|stopped| *stopped).await;
-    dispatchers.abort();
-    resolver.abort();
+    tokio::select! {
+        () = dispatchers => {}
+        () = resolver => {}
+        // A closed channel means that the node is gone, so it stops the pushers too.
+        _ = stopped.wait_for(|stopped| *stopped) => {}
+    }
 }
 
 /// Runs a dispatcher for each present and future replica of this node.

@@ -10,9 +10,11 @@
 //! initializes a shard again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tercet_machine::{Machine, ShardId};
 use tercet_runtime::run_in_place;
 use tokio::sync::{broadcast, watch};
@@ -68,9 +70,17 @@ impl RaftNode {
         let host = ReplicaHost { node: Arc::downgrade(self), replicas: sender };
         let missing = self.router.missing_shards();
         let closed = self.router.wait_closed();
+        let failed = self.failed.clone();
         tercet_runtime::spawn(async move {
+            // A panic ends the tasks of all replicas, perhaps within a deletion. So only a restart
+            // of the node helps.
+            let hosting = AssertUnwindSafe(host.run(opened, is_of_machine, applied, missing));
             tokio::select! {
-                _ = host.run(opened, is_of_machine, applied, missing) => {}
+                ended = hosting.catch_unwind() => {
+                    if ended.is_err() {
+                        failed.send_replace(Some("the hosting of replicas has panicked".to_owned()));
+                    }
+                }
                 () = closed => {}
             }
         });

@@ -108,7 +108,10 @@ impl ShardSetup {
         // A replica that was deleted keeps its vote, and must not initialize the shard again.
         let has_only_voted = last_index.is_none() && log_state.cleared.is_none();
         if is_blank || (has_only_voted && self.outbox_sink.is_placed(self.id)) {
-            tasks.push(tercet_runtime::spawn(self.bootstrap(shard.clone())));
+            let setup = Arc::new(self);
+            tasks.push(restart::spawn(&shard, "bootstrap", move |shard| {
+                Arc::clone(&setup).bootstrap(shard)
+            }));
         }
 
         *shard.0.tasks.lock() = tasks;
@@ -272,7 +275,7 @@ impl ShardSetup {
     ///
     /// After [`BOOTSTRAP_TIMEOUT`], any majority of the first members initializes a placed shard.
     /// Their directories show that they have lost no data, so the shard has committed nothing.
-    async fn bootstrap<M: Machine>(self, shard: RaftGroup<M>) {
+    async fn bootstrap<M: Machine>(self: Arc<Self>, shard: RaftGroup<M>) {
         let mut pause = if self.nodes.len() == 1 { Duration::ZERO } else { BOOTSTRAP_INTERVAL };
         let opened = tokio::time::Instant::now();
         loop {

@@ -27,6 +27,7 @@ use super::membership::{self, MemberChange, MemberError};
 use super::outbox_relay::{OutboxSink, deliver_to};
 use super::proposer::ProposalResult;
 use super::recovery::{self, RecoveryPlan};
+use super::restart;
 use crate::Urgency;
 use crate::raft_types::{Config, LogId};
 use crate::state::RowScrub;
@@ -449,12 +450,14 @@ impl<M: Machine> ShardControl for RaftGroup<M> {
     }
 
     fn reclaim_leadership(&self, cluster: Arc<dyn OutboxSink>) {
-        let shard = self.clone();
-        let task =
-            async move { shard.until_closed(leader_balance::reclaim(&shard, &*cluster)).await };
+        let task = restart::spawn(self, "leader balance", move |shard| {
+            let cluster = Arc::clone(&cluster);
+            async move { shard.until_closed(leader_balance::reclaim(&shard, &*cluster)).await }
+        });
+
         let mut tasks = self.0.tasks.lock();
         tasks.retain(|task| !task.is_finished());
-        tasks.push(tercet_runtime::spawn(task));
+        tasks.push(task);
     }
 
     fn check_recovery(&self, gone: &BTreeSet<u64>) -> Result<(), MemberError> {
