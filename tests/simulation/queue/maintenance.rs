@@ -281,6 +281,32 @@ async fn kill_first_shard(cluster: &Cluster) -> Vec<u64> {
     cluster.members().into_iter().filter(|node| !dead.contains(node)).collect()
 }
 
+/// The node asks the directory's leader for a read index. If the leader sent heartbeats to confirm
+/// that, the node would take it for a working one, and wait for ever to catch up with it.
+#[test]
+fn a_restarted_node_becomes_ready_although_the_directory_has_lost_its_majority() {
+    run(7, 1, async |cluster| {
+        let status = cluster.status().await;
+        let (leader, directory) = status.leader(0).expect("a leader");
+        let members = directory.members.iter().filter(|member| member.is_voter);
+        let mut dead: Vec<u64> = members.map(|member| node_id(&member.node)).collect();
+        let learner = cluster.plan.node_ids().find(|node| !dead.contains(node)).expect("a learner");
+
+        let of_queue = voters(cluster, 1).await;
+        dead.retain(|node| *node != leader);
+        dead.sort_by_key(|node| of_queue.contains(node));
+        dead.truncate(3);
+
+        cluster.inject(Fault::Down { nodes: vec![learner], stop: Stop::Kill });
+        cluster.heal_all();
+        cluster.inject(Fault::Down { nodes: dead, stop: Stop::PowerFailure });
+        sleep(3 * RECOVERY_TIME).await;
+
+        send(learner, QUEUE, 1).await.expect("the shard of the queue has a majority");
+        cluster.check_ready(learner).await.expect("the node serves");
+    });
+}
+
 #[test]
 fn every_node_lists_the_names_of_a_dead_shard() {
     run(5, 2, async |cluster| {

@@ -668,11 +668,16 @@ pub(crate) fn decode_reply<R: Layout>(answer: Answer) -> Result<R, ProposeError>
 }
 
 /// Confirms this node's leadership with a majority, and waits until the read index is applied.
-/// Returns false if no majority answered in time.
+/// Returns false if no majority answered in time, or no route to one works.
 async fn confirm_leadership(
     raft: &Raft<Config, ApplyLoop>,
     leadership: &Leadership,
 ) -> Result<bool, RaftError<Config, LinearizableReadError<Config>>> {
+    // A confirmation sends heartbeats, and the members would take this leader for a working one.
+    if leadership.is_silent() {
+        return Ok(false);
+    }
+
     let started = Instant::now();
     // Boxed: openraft's futures nest so deeply that callers would reach the compiler's recursion
     // limit.
