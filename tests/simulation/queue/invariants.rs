@@ -66,7 +66,9 @@ fn has_substitute(history: &History, sent: &Sent) -> bool {
             match key.mode {
                 // Its run has begun after the work was asked for.
                 UniqueMode::UntilDelivered => of_copy.all(|it| it.call.ended >= sent.call.began),
-                UniqueMode::UntilDeleted => of_copy.all(|it| {
+                // A delete of an earlier delivery has done nothing. A jump of the time can have
+                // ended its visibility timeout, although the delete seems to be in time.
+                UniqueMode::UntilDeleted => of_copy.max_by_key(|it| it.receipt).is_some_and(|it| {
                     it.deleted_by(history.time_tolerance).is_none_or(|it| it >= sent.call.began)
                 }),
                 UniqueMode::Replace => {
