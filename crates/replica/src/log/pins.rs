@@ -56,6 +56,11 @@ impl LogPins {
         self.0.lock().contains(&Pinned::WholeLog)
     }
 
+    /// Whether a snapshot is being sent to a follower.
+    pub(crate) fn has_snapshot(&self) -> bool {
+        self.0.lock().iter().any(|pinned| matches!(pinned, Pinned::Snapshot { .. }))
+    }
+
     /// The last entry that the pins allow to be purged; `u64::MAX` if none applies. `purge_limit` is
     /// the last entry that is purged even if a slow member lacks it.
     pub(crate) fn last_unpinned(&self, purge_limit: u64) -> u64 {

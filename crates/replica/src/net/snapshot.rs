@@ -29,6 +29,8 @@ use crate::state::{Position, SnapshotData, SnapshotFile, SnapshotReader, Snapsho
 const MIN_INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest pause after a failed transfer. In this time `retention` runs at least once.
 const MAX_RETRY_PAUSE: Duration = PURGE_INTERVAL.saturating_mul(2);
+/// How often a failed sender checks whether the other transfers of its shard have ended.
+const OTHER_TRANSFERS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A snapshot that is being received.
 pub(crate) struct IncomingSnapshot {
@@ -169,12 +171,24 @@ pub(super) async fn send_snapshot_paced(
     let sent = send_snapshot(to, vote, snapshot, time_limit).await;
     drop(pin);
 
-    // The row store is not compacted while a snapshot is open. Without a pause, a receiver with a
-    // full or hanging disk would keep this node from ever freeing the space of deleted bodies.
     if sent.is_err() {
-        sleep(began.elapsed().min(MAX_RETRY_PAUSE)).await;
+        pause_after_failure(log_pins, began.elapsed()).await;
     }
     sent
+}
+
+/// Leaves a time in which no snapshot is open, after an attempt that has taken `attempt_time`.
+///
+/// The row store is not compacted while a snapshot is open. So receivers with full or hanging disks
+/// could keep this node from ever freeing the space of deleted bodies. With several of them, the
+/// pauses have to overlap. A transfer that outlasts this attempt is not waited for to its end.
+async fn pause_after_failure(log_pins: &LogPins, attempt_time: Duration) {
+    let began = Instant::now();
+    while log_pins.has_snapshot() && began.elapsed() < attempt_time {
+        sleep(OTHER_TRANSFERS_POLL_INTERVAL).await;
+    }
+
+    sleep(attempt_time.min(MAX_RETRY_PAUSE)).await;
 }
 
 /// Sends a snapshot and waits until it is installed. The caller must pin the log. `time_limit`
@@ -267,7 +281,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::pin::pin;
 
-    use futures::future::BoxFuture;
+    use futures::future::{BoxFuture, join};
     use futures::stream::BoxStream;
     use parking_lot::Mutex;
 
@@ -386,6 +400,41 @@ mod tests {
         assert!(pins.is_empty(), "the log is still pinned");
         assert!(file.is_unique(), "the snapshot is still open");
         attempt.await.expect_err("the receiver has not answered");
+    }
+
+    /// Sends snapshots to a hanging receiver for ever, as Raft does.
+    async fn keep_sending(pins: &LogPins, delay: Duration) {
+        sleep(delay).await;
+
+        let transport = &HangingTransport;
+        let to = SnapshotRecipient { shard: ShardId(1), transport, address: "peer:1" };
+        loop {
+            let snapshot = SnapshotData::of_memory(BTreeMap::from([("a".into(), Bytes::new())]));
+            let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot };
+            let vote = Vote::new_committed(1, 1);
+            let attempt = send_snapshot_paced(&to, pins, vote, snapshot, Duration::from_secs(10));
+            attempt.await.expect_err("the receiver has not answered");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn two_hanging_receivers_leave_time_for_a_compaction() {
+        let pins = LogPins::default();
+        let senders =
+            join(keep_sending(&pins, Duration::ZERO), keep_sending(&pins, Duration::from_secs(5)));
+
+        let find_gap = async {
+            sleep(Duration::from_secs(30)).await;
+            while !pins.is_empty() {
+                sleep(PURGE_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            _ = senders => {}
+            found = timeout(Duration::from_secs(60), find_gap) => {
+                found.expect("a snapshot is open at each run of `retention`");
+            }
+        }
     }
 
     #[test]
