@@ -35,6 +35,7 @@ use crate::codec;
 use crate::log::LogPins;
 use crate::raft_types::{Config, Snapshot, Vote};
 use crate::state::SnapshotData;
+use crate::volume::Volume;
 
 /// The pause between calls to an unreachable peer. It is short, so that the peer catches up soon
 /// after a restart.
@@ -49,6 +50,7 @@ pub(crate) struct Peers {
     /// Entries up to this index are purged even if a slow follower still needs them.
     pub purge_limit: watch::Receiver<u64>,
     pub log_pins: LogPins,
+    pub volume: Volume,
     pub catch_up: Arc<CatchUpThrottle>,
     pub heartbeat_acks: Arc<HeartbeatAcks>,
     pub heartbeat_timeout: Duration,
@@ -72,6 +74,7 @@ impl Peers {
             last_index: Arc::clone(&self.last_index),
             purge_limit: self.purge_limit.clone(),
             log_pins: self.log_pins.clone(),
+            volume: self.volume.clone(),
             catch_up: Arc::clone(&self.catch_up),
             heartbeat_sender: Arc::new(heartbeat_sender),
             heartbeat_acks: Arc::clone(&self.heartbeat_acks),
@@ -105,6 +108,7 @@ pub(crate) struct Peer {
     last_index: Arc<AtomicU64>,
     purge_limit: watch::Receiver<u64>,
     log_pins: LogPins,
+    volume: Volume,
     catch_up: Arc<CatchUpThrottle>,
     heartbeat_sender: Arc<HeartbeatSender>,
     heartbeat_acks: Arc<HeartbeatAcks>,
@@ -282,9 +286,13 @@ impl RaftNetworkV2<Config> for Peer {
             transport: &*self.transport,
             address: &self.address,
         };
+        let time_limit = option.hard_ttl();
+        let transfer =
+            send_snapshot_paced(&to, &self.log_pins, &self.volume, vote, snapshot, time_limit);
+
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = send_snapshot_paced(&to, &self.log_pins, vote, snapshot, option.hard_ttl()) => sent,
+            sent = transfer => sent,
         }
     }
 
@@ -372,6 +380,7 @@ mod tests {
             last_index: Arc::default(),
             purge_limit: watch::channel(0).1,
             log_pins: LogPins::default(),
+            volume: Volume::unlimited(),
             catch_up: Arc::default(),
             heartbeat_acks: Arc::default(),
             heartbeat_timeout: RETRY_PAUSE,

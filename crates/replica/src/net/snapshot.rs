@@ -23,6 +23,7 @@ use crate::log::{LogPins, Pinned};
 use crate::raft_types::{Config, Snapshot, SnapshotMeta, Vote};
 use crate::shard::ShardError;
 use crate::state::{Position, SnapshotData, SnapshotFile, SnapshotReader, SnapshotWriter};
+use crate::volume::Volume;
 
 /// The shortest timeout of the last step. An installation opens a database and loads a state
 /// machine, so it may take longer than a chunk.
@@ -157,6 +158,7 @@ fn streaming_error(error: &TransportError) -> StreamingError<Config> {
 pub(super) async fn send_snapshot_paced(
     to: &SnapshotRecipient<'_>,
     log_pins: &LogPins,
+    volume: &Volume,
     vote: Vote,
     snapshot: Snapshot<SnapshotData>,
     time_limit: Duration,
@@ -172,7 +174,7 @@ pub(super) async fn send_snapshot_paced(
     drop(pin);
 
     if sent.is_err() {
-        pause_after_failure(log_pins, began.elapsed()).await;
+        pause_after_failure(log_pins, volume, began.elapsed()).await;
     }
     sent
 }
@@ -181,10 +183,11 @@ pub(super) async fn send_snapshot_paced(
 ///
 /// The row store is not compacted while a snapshot is open. So receivers with full or hanging disks
 /// could keep this node from ever freeing the space of deleted bodies. With several of them, the
-/// pauses have to overlap. A transfer that outlasts this attempt is not waited for to its end.
-async fn pause_after_failure(log_pins: &LogPins, attempt_time: Duration) {
+/// pauses have to overlap. That delays a follower by up to `attempt_time`, so it is done only while
+/// this node is short of space.
+async fn pause_after_failure(log_pins: &LogPins, volume: &Volume, attempt_time: Duration) {
     let began = Instant::now();
-    while log_pins.has_snapshot() && began.elapsed() < attempt_time {
+    while log_pins.has_snapshot() && volume.space().is_short() && began.elapsed() < attempt_time {
         sleep(OTHER_TRANSFERS_POLL_INTERVAL).await;
     }
 
@@ -390,7 +393,9 @@ mod tests {
         let to = SnapshotRecipient { shard: ShardId(1), transport, address: "peer:1" };
         let pins = LogPins::default();
         let vote = Vote::new_committed(1, 1);
-        let mut attempt = pin!(send_snapshot_paced(&to, &pins, vote, snapshot, time_limit));
+        let volume = Volume::unlimited();
+        let mut attempt =
+            pin!(send_snapshot_paced(&to, &pins, &volume, vote, snapshot, time_limit));
 
         timeout(Duration::from_secs(1), &mut attempt).await.expect_err("the offer is waiting");
         assert!(!pins.is_empty(), "the log may be purged during the transfer");
@@ -402,17 +407,19 @@ mod tests {
         attempt.await.expect_err("the receiver has not answered");
     }
 
-    /// Sends snapshots to a hanging receiver for ever, as Raft does.
+    /// Sends snapshots from a full volume to a hanging receiver for ever, as Raft does.
     async fn keep_sending(pins: &LogPins, delay: Duration) {
         sleep(delay).await;
 
         let transport = &HangingTransport;
         let to = SnapshotRecipient { shard: ShardId(1), transport, address: "peer:1" };
+        let volume = Volume::from_fn(|| (0, 1 << 30));
+        let time_limit = Duration::from_secs(10);
         loop {
             let snapshot = SnapshotData::of_memory(BTreeMap::from([("a".into(), Bytes::new())]));
             let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot };
             let vote = Vote::new_committed(1, 1);
-            let attempt = send_snapshot_paced(&to, pins, vote, snapshot, Duration::from_secs(10));
+            let attempt = send_snapshot_paced(&to, pins, &volume, vote, snapshot, time_limit);
             attempt.await.expect_err("the receiver has not answered");
         }
     }
@@ -435,6 +442,16 @@ mod tests {
                 found.expect("a snapshot is open at each run of `retention`");
             }
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_sender_with_enough_space_does_not_wait_for_other_transfers() {
+        let pins = LogPins::default();
+        let _other_transfer = pins.pin(Pinned::Snapshot { relocated: 0, last: 1 });
+
+        let began = Instant::now();
+        pause_after_failure(&pins, &Volume::unlimited(), Duration::from_secs(600)).await;
+        assert_eq!(began.elapsed(), MAX_RETRY_PAUSE);
     }
 
     #[test]

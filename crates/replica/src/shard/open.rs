@@ -225,6 +225,7 @@ impl ShardSetup {
             last_index: log.last_index(),
             purge_limit: log.watch_purge_limit(),
             log_pins: log.pins().clone(),
+            volume: self.metadata.volume.clone(),
             catch_up: Arc::clone(&self.catch_up),
             heartbeat_acks: leadership.heartbeat_acks(),
             heartbeat_timeout: self.timers.response_timeout(),
