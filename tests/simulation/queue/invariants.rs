@@ -69,7 +69,8 @@ fn has_substitute(history: &History, sent: &Sent) -> bool {
                 // A delete of an earlier delivery has done nothing. A jump of the time can have
                 // ended its visibility timeout, although the delete seems to be in time.
                 UniqueMode::UntilDeleted => of_copy.max_by_key(|it| it.receipt).is_some_and(|it| {
-                    it.deleted_by(history.time_tolerance).is_none_or(|it| it >= sent.call.began)
+                    let deleted_by = it.deleted_by(history.time_tolerance);
+                    it.deleted_from().is_some() && deleted_by.is_none_or(|at| at >= sent.call.began)
                 }),
                 UniqueMode::Replace => {
                     other.number > sent.number || other.call.outcome == Outcome::Unknown
