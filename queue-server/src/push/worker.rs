@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use parking_lot::Mutex;
 use tercet_machine::RequestId;
 use tercet_net::{Budget, BudgetPermit, SharedBudget};
@@ -101,8 +101,7 @@ pub(crate) async fn run(
     };
 
     tokio::select! {
-        () = dispatchers => {}
-        () = resolver => {}
+        _ = join(dispatchers, resolver) => {}
         // A closed channel means that the node is gone, so it stops the pushers too.
         _ = stopped.wait_for(|stopped| *stopped) => {}
     }
@@ -712,7 +711,7 @@ mod tests {
         let address = SocketAddr::from(([8, 8, 8, 8], 7101));
         let pushes = run(node, filter.clone(), vec![address.to_string()], tls, stopped).boxed();
         assert!(filter.allows(address));
-        // This task occupies the only worker thread, so the tasks that `run` spawns have to wait.
+        // This task occupies the only worker thread, so any task that `run` spawns has to wait.
         let check = tokio::spawn(async move {
             assert_eq!(pushes.now_or_never(), None);
             assert!(!filter.allows(address));
