@@ -86,7 +86,7 @@ pub enum NodeError {
     #[error("a server has stopped: {0}")]
     Server(#[from] ServerExit),
     /// A write or an fsync has failed. The process must end at once, without a clean stop.
-    #[error("disk failure: the last writes may not be on disk: {0}")]
+    #[error("the replica has failed, and its last writes may not be on disk: {0}")]
     DiskFailure(String),
 }
 
