@@ -21,11 +21,15 @@ use crate::harness::plan::ClusterPlan;
 use crate::harness::server::{Server, node_id};
 use crate::harness::world::{Summary, pause, run_world};
 
-const QUEUE: &str = "orders";
-const SECOND: Duration = Duration::from_secs(1);
+pub(super) const QUEUE: &str = "orders";
+pub(super) const SECOND: Duration = Duration::from_secs(1);
 
 /// Runs a scenario with some seeds. The cluster has the queue [`QUEUE`], in shard 1.
-fn run(nodes: u64, shards: u32, scenario: impl AsyncFn(&Cluster) + Copy + Send + 'static) {
+pub(super) fn run(
+    nodes: u64,
+    shards: u32,
+    scenario: impl AsyncFn(&Cluster) + Copy + Send + 'static,
+) {
     for seed in 1..=2 {
         let report = run_world(seed, String::new(), async move |world| {
             let plan =
@@ -46,7 +50,7 @@ async fn create(queue: &str) {
     sleep(SECOND).await;
 }
 
-async fn send(node: u64, queue: &str, bytes: usize) -> Result<String, String> {
+pub(super) async fn send(node: u64, queue: &str, bytes: usize) -> Result<String, String> {
     Sdk::of_node(node)
         .sqs("SendMessage", queue, json!({"MessageBody": "x".repeat(bytes)}))
         .await
@@ -54,7 +58,7 @@ async fn send(node: u64, queue: &str, bytes: usize) -> Result<String, String> {
 }
 
 /// The voters of a shard, with its leader first.
-async fn voters(cluster: &Cluster, shard: u32) -> [u64; 3] {
+pub(super) async fn voters(cluster: &Cluster, shard: u32) -> [u64; 3] {
     let status = cluster.status().await;
     let (leader, replica) = status.leader(shard).expect("a leader");
     let voters = replica.members.iter().filter(|member| member.is_voter);
@@ -176,32 +180,6 @@ fn the_leader_purges_its_log_although_the_disks_of_two_followers_hang() {
     plan.cluster.replicas = 5;
     let report = run_plan(plan, keep_logs_short, hang);
     assert!(report.violations.is_empty(), "{report}");
-}
-
-/// No relay is better than such a link. Each change of a route would end the calls in flight.
-#[test]
-fn routes_settle_although_all_links_of_a_leader_are_slow() {
-    run(7, 1, async |cluster| {
-        let [leader, ..] = voters(cluster, 1).await;
-        let others = Vec::from_iter(cluster.plan.node_ids().filter(|node| *node != leader));
-        cluster.inject(Fault::Links(Links::throttled(others.clone(), vec![leader])));
-
-        // This fills the links for a while, so that they are probed.
-        join_all(others.iter().map(|node| send(*node, QUEUE, 50_000))).await;
-
-        for round in 0..25 {
-            let sends = join_all(others.iter().map(|node| send(*node, QUEUE, 2_000))).await;
-            sleep(SECOND).await;
-            if round < 10 {
-                continue;
-            }
-
-            assert!(sends.iter().all(Result::is_ok), "in round {round}: {sends:?}");
-            for status in cluster.status().await.responding() {
-                assert_eq!(status.link_faults, [], "in round {round}");
-            }
-        }
-    });
 }
 
 /// Shrinks a set of limits that includes the length of the log.

@@ -23,6 +23,8 @@ mod halts;
 mod history;
 mod invariants;
 #[cfg(feature = "slow")]
+mod links;
+#[cfg(feature = "slow")]
 mod maintenance;
 mod notifications;
 #[cfg(feature = "slow")]

@@ -3,7 +3,7 @@
 //! ```text
 //!  a request waits for a whole tick ─> probe the route ─ no answer soon ─> probe the other routes too
 //!                                           │                                  │              │
-//!                                      it answers: keep it       only another answers:    none does:
+//!                                      it answers: keep it       another is much faster:  none answers:
 //!                                                                      take that        the link is broken
 //! ```
 //! A link whose requests are answered is never probed, so this costs a healthy cluster nothing. A
@@ -12,8 +12,9 @@
 //! A probe opens a new connection, and is larger than a jumbo frame in both directions. So it also
 //! fails on a path that drops only large packets, where heartbeats still pass.
 //!
-//! Invariant: a route is given up only if its probe has failed, or for the direct one. That another
-//! route answers sooner means little, because that one does not carry the link's traffic.
+//! Invariant: a route is given up only if its probe fails, if another answers much sooner, or for the
+//! direct one. A small lead means nothing, because the other route does not carry the link's
+//! traffic.
 //!
 //! A change of route discards the part of a message that has arrived. So a slow transfer has a
 //! grace period without probes. The period doubles whenever a change interrupts the transfer, and
@@ -384,13 +385,15 @@ impl Prober {
         if matches!(*fallback, MaybeDone::Done(Ok(()))) { Some(current) } else { None }
     }
 
-    /// The `current` route if its probe succeeds, or else another one.
+    /// The `current` route, unless its probe fails or another route answers much sooner.
     async fn find_route(&self, current: Route) -> Option<Route> {
+        let head_start = self.links.timers.response_timeout();
+        let min_lead = head_start / 2;
         let mut incumbent = pin!(maybe_done(self.probe(current.clone())));
 
         // The probes of other routes would add to the load of a slow link, so they begin late. The
         // result is read from `incumbent`.
-        let _ = timeout(self.links.timers.response_timeout(), &mut incumbent).await;
+        let _ = timeout(head_start, &mut incumbent).await;
         if has_answered(&incumbent) {
             return Some(current);
         }
@@ -401,7 +404,12 @@ impl Prober {
             other = self.find_other_route(&current) => other,
         };
 
-        incumbent.as_mut().await;
+        if other.is_some() {
+            // A route that hangs fails its probe only after seconds, and calls wait meanwhile.
+            let _ = timeout(min_lead, &mut incumbent).await;
+        } else {
+            incumbent.as_mut().await;
+        }
         if has_answered(&incumbent) { Some(current) } else { other }
     }
 
