@@ -5,10 +5,11 @@
 //! hundreds of megabytes for each shard.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::codec::payload_bytes;
 use crate::limits::MAX_UNANSWERED_APPEND_BYTES;
@@ -17,14 +18,14 @@ use crate::raft_types::Config;
 /// The requests of one stream that Raft has taken and not answered yet.
 pub(super) struct AppendWindow {
     /// One permit for each byte.
-    free_bytes: Semaphore,
+    free_bytes: Arc<Semaphore>,
     /// The permits that each request has taken, oldest first.
-    unanswered: Mutex<VecDeque<usize>>,
+    unanswered: Mutex<VecDeque<OwnedSemaphorePermit>>,
 }
 
 impl Default for AppendWindow {
     fn default() -> Self {
-        let free_bytes = Semaphore::new(MAX_UNANSWERED_APPEND_BYTES);
+        let free_bytes = Arc::new(Semaphore::new(MAX_UNANSWERED_APPEND_BYTES));
         Self { free_bytes, unanswered: Mutex::default() }
     }
 }
@@ -36,15 +37,13 @@ impl AppendWindow {
         let bytes = bytes.min(MAX_UNANSWERED_APPEND_BYTES);
 
         let count = u32::try_from(bytes).expect("the window is small");
-        self.free_bytes.acquire_many(count).await.expect("it is never closed").forget();
-        self.unanswered.lock().push_back(bytes);
+        let permits = Arc::clone(&self.free_bytes).acquire_many_owned(count).await;
+        self.unanswered.lock().push_back(permits.expect("it is never closed"));
     }
 
     /// Frees the room of the oldest request. Raft answers the requests in their order.
     pub(super) fn record_answer(&self) {
-        if let Some(bytes) = self.unanswered.lock().pop_front() {
-            self.free_bytes.add_permits(bytes);
-        }
+        drop(self.unanswered.lock().pop_front());
     }
 }
 
