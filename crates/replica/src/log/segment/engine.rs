@@ -158,16 +158,19 @@ impl LogEngine for SegmentLog {
 
             for offset in &run.offsets {
                 // A frame that exceeds the limit may be large, so it is not read.
-                bytes += blocks.header(*offset)?.map_or(0, |header| header.frame_bytes as usize);
+                let header = blocks.header(*offset)?;
+                bytes += header.as_ref().map_or(0, |header| header.frame_bytes as usize);
                 if bytes > max_bytes && !frames.is_empty() {
                     return Ok(frames);
                 }
 
-                let record = blocks.record(*offset)?;
-                let frame = record.filter(|(header, _)| {
-                    header.kind == RecordKind::Entry && header.shard == shard
-                });
-                let Some((_, frame)) = frame else {
+                let frame = match header {
+                    Some(header) if header.kind == RecordKind::Entry && header.shard == shard => {
+                        blocks.frame(*offset, &header)?
+                    }
+                    _ => None,
+                };
+                let Some(frame) = frame else {
                     if !frames.is_empty() {
                         return Ok(frames);
                     }

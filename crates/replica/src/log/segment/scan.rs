@@ -86,13 +86,22 @@ impl<'a> BlockReader<'a> {
     /// or if the file ends within the record.
     pub(super) fn record(&mut self, offset: u32) -> io::Result<Option<(RecordHeader, Bytes)>> {
         let Some(header) = self.header(offset)? else { return Ok(None) };
+        Ok(self.frame(offset, &header)?.map(|frame| (header, frame)))
+    }
 
+    /// The frame of the record at `offset`, which has this header. Returns `None` if the file ends
+    /// within it.
+    pub(super) fn frame(
+        &mut self,
+        offset: u32,
+        header: &RecordHeader,
+    ) -> io::Result<Option<Bytes>> {
         let frame_bytes = header.frame_bytes as usize;
         let frame = self.read(u64::from(offset) + RECORD_HEADER_BYTES as u64, frame_bytes)?;
         if frame.len() != frame_bytes {
             return Ok(None);
         }
-        Ok(Some((header, frame)))
+        Ok(Some(frame))
     }
 
     /// Reads and checks all of the record at `offset`. The inner error says why it is invalid.
