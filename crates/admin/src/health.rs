@@ -244,6 +244,7 @@ impl ServerCheck<'_> {
             } else {
                 self.check_disk(node, status);
                 self.check_credentials(node, status);
+                self.check_tasks(node, status);
                 responding.push((node, status));
             }
         }
@@ -261,6 +262,18 @@ impl ServerCheck<'_> {
                 "add space",
             );
         }
+    }
+
+    fn check_tasks(&mut self, node: &str, status: &StatusReply) {
+        if status.panicked_tasks.is_empty() {
+            return;
+        }
+
+        let tasks = status.panicked_tasks.join(", ");
+        self.warn(
+            format!("node {node}: a background task has panicked, and was started again ({tasks})"),
+            "report this bug with the node's log",
+        );
     }
 
     /// Adds the warnings about a node's certificates, and about the issuers of tokens.
@@ -827,6 +840,14 @@ mod tests {
         assert_eq!(report_after(|_| {}), HealthReport::default());
         let low = report_after(|[node, ..]| node.disk_free_bytes = 9);
         assert_eq!((low.summary(), low.warnings.len()), ("healthy", 1));
+    }
+
+    #[test]
+    fn a_task_that_has_panicked_is_a_warning() {
+        let report = report_after(|[node, ..]| node.panicked_tasks = vec!["schedules".to_owned()]);
+
+        let [warning] = &report.all_warnings()[..] else { panic!("{report:?}") };
+        assert!(warning.starts_with("node 1: ") && warning.contains("schedules"), "{warning}");
     }
 
     #[test]

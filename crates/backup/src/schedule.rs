@@ -124,15 +124,15 @@ async fn watch_directory(location: Location, status: Arc<Mutex<BackupStatus>>) {
         return;
     }
 
+    while needs_restart("directory of backups", keep_reading_id(&location, &status)).await {}
+}
+
+async fn keep_reading_id(location: &Location, status: &Mutex<BackupStatus>) {
     loop {
         // An error is ignored here, because the next backup reports it.
-        let check = async {
-            let id = async { Target::create(&location)?.id().await }.await;
-            status.lock().directory_id = id.unwrap_or(0);
-        };
-        if !needs_restart("directory of backups", check).await {
-            sleep(DIRECTORY_CHECK_INTERVAL).await;
-        }
+        let id = async { Target::create(location)?.id().await }.await;
+        status.lock().directory_id = id.unwrap_or(0);
+        sleep(DIRECTORY_CHECK_INTERVAL).await;
     }
 }
 

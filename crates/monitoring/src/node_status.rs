@@ -63,6 +63,7 @@ pub fn node_status(
         refuses_signatures: replica.clock().refuses_signatures(),
         link_faults: link_faults.collect(),
         given_up_nodes: replica.given_up_nodes().into_iter().map(name).collect(),
+        panicked_tasks: tercet_runtime::panicked_tasks(),
         drained: replica.is_drained(),
         certificate: identity.status().map(|status| CertificateStatus {
             seconds_left: status.seconds_left,

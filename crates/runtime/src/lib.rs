@@ -3,7 +3,7 @@
 //! A server starts its tasks and opens its sockets here. In production they are tokio's own.
 //! With the feature `simulation`, code that runs in a simulated process gets simulated ones.
 //!
-//! A task that runs for as long as its node is started with [`spawn_restarting`].
+//! Start a long-running task with [`spawn_restarting`].
 
 // rustdoc does not get the flags of .cargo/config.toml.
 #[cfg(all(feature = "simulation", not(any(tokio_unstable, doc, doctest))))]
@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 pub use blocking::{is_simulated, run_blocking, run_in_background, run_in_place, run_on_thread};
 pub use client_threads::ClientThreads;
 pub use fair_pool::FairPool;
-pub use restart::{needs_restart, spawn_restarting};
+pub use restart::{needs_restart, panicked_tasks, run_restarting, spawn_restarting};
 pub use tcp::{TcpListener, TcpStream};
 
 /// As [`tokio::spawn`]. In a simulation the task pauses and ends with its process.

@@ -1,17 +1,33 @@
 //! Starts a background task again after a panic. Nobody waits for the end of such a task, so its
-//! work would otherwise stop while the node looks healthy.
+//! work would otherwise stop unnoticed. The node's status names the task for a while.
 //!
 //! The process does not exit instead, because the same data may make the task panic on all nodes.
 
+use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// The pause after a panic, which may repeat itself.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
+/// How long a panic is reported. An alert needs some minutes to fire.
+const REPORT_PERIOD: Duration = Duration::from_mins(15);
+
+/// The time of the last panic of each task in this process, by the task's name. The nodes of a
+/// simulation share it, but there such a panic fails the test anyway.
+static PANICS: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
+
+/// The names of the tasks of this process that have panicked in the last 15 minutes.
+#[must_use]
+pub fn panicked_tasks() -> Vec<String> {
+    let mut panics = PANICS.lock();
+    panics.retain(|_, time| time.elapsed() < REPORT_PERIOD);
+    panics.keys().cloned().collect()
+}
 
 /// Runs a task, and returns whether it has panicked. In that case it logs `name`, and returns after
 /// a pause.
@@ -21,12 +37,22 @@ pub async fn needs_restart(name: &str, task: impl Future<Output = ()>) -> bool {
     }
 
     tracing::error!(task = name, "a task has panicked; starting it again");
+    PANICS.lock().insert(name.to_owned(), Instant::now());
+
     sleep(RESTART_PAUSE).await;
     true
 }
 
-/// Spawns `run(state)`, and runs it again with another clone of `state` after each panic. The task
-/// ends when a run returns.
+/// Runs `run(state)`, and again with another clone of `state` after each panic, until a run returns.
+pub async fn run_restarting<S: Clone, F: Future<Output = ()>>(
+    name: &str,
+    state: S,
+    run: impl Fn(S) -> F,
+) {
+    while needs_restart(name, Box::pin(run(state.clone()))).await {}
+}
+
+/// Spawns [`run_restarting`].
 pub fn spawn_restarting<S, F>(
     name: &'static str,
     state: S,
@@ -36,7 +62,7 @@ where
     S: Clone + Send + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
-    crate::spawn(async move { while needs_restart(name, Box::pin(run(state.clone()))).await {} })
+    crate::spawn(run_restarting(name, state, run))
 }
 
 #[cfg(test)]
@@ -60,5 +86,9 @@ mod tests {
         task.await.expect("the third run returns");
         assert_eq!(runs.load(Ordering::Relaxed), 3);
         assert_eq!(began.elapsed(), 2 * RESTART_PAUSE);
+
+        assert_eq!(panicked_tasks(), ["test"]);
+        sleep(REPORT_PERIOD).await;
+        assert_eq!(panicked_tasks(), [""; 0]);
     }
 }

@@ -30,6 +30,7 @@ use tercet_queue_core::{
     SettleAction, Settlement, SubscriptionAttributes, SubscriptionEndpoint, TopicId, TopicOrigin,
 };
 use tercet_replica::{RaftGroup, View};
+use tercet_runtime::run_restarting;
 use tokio::net::lookup_host;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -93,12 +94,10 @@ pub(crate) async fn run(
 
     let client = PushClient::new(filter.clone(), tls, Resolver::default());
     let dispatchers = run_dispatchers(Arc::clone(&node), client);
-    let resolver = async {
-        loop {
-            sleep(RESOLVE_INTERVAL).await;
-            resolve_nodes(&node, &filter, &configured_nodes, &mut addresses).await;
-        }
-    };
+    // A panic must not end the dispatchers, because their workers would outlive them.
+    let resolver = run_restarting("addresses of the nodes", addresses, |addresses| {
+        keep_resolving(&node, &filter, &configured_nodes, addresses)
+    });
 
     tokio::select! {
         _ = join(dispatchers, resolver) => {}
@@ -138,6 +137,19 @@ async fn run_dispatchers(node: Arc<Node>, client: PushClient) {
             Some(Ok(id)) = tasks.join_next() => { running.remove(&id); }
             else => return,
         }
+    }
+}
+
+/// Calls [`resolve_nodes`] at intervals.
+async fn keep_resolving(
+    node: &Node,
+    filter: &AddressFilter,
+    configured_nodes: &[String],
+    mut addresses: NodeAddresses,
+) {
+    loop {
+        sleep(RESOLVE_INTERVAL).await;
+        resolve_nodes(node, filter, configured_nodes, &mut addresses).await;
     }
 }
 

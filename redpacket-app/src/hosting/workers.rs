@@ -17,7 +17,7 @@ use redpacket_ledger::ORDER_EVENTS;
 use tercet_backup::Restoration;
 use tercet_client::Delivery;
 use tercet_machine::OutboxStream;
-use tercet_runtime::needs_restart;
+use tercet_runtime::run_restarting;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -141,8 +141,7 @@ impl Workers<'_> {
     {
         let name = format!("{name} of set {}", self.shards.id.0);
         let stop = self.stop.clone();
-        self.tasks
-            .spawn(async move { while needs_restart(&name, Box::pin(run(stop.clone()))).await {} });
+        self.tasks.spawn(async move { run_restarting(&name, stop, run).await });
     }
 
     /// Starts a worker as soon as the set is not suspended. An activated set is never suspended
