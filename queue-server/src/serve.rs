@@ -87,7 +87,8 @@ pub(crate) enum RunError {
     /// The task that accepts the connections of this protocol has panicked or was cancelled.
     #[error("the {0} listener has failed: {1}; start the node again")]
     ListenerFailed(&'static str, JoinError),
-    /// A write or an fsync has failed. The process must exit at once, without a clean stop.
+    /// A write, an fsync or an essential task has failed. The process must exit at once, without a
+    /// clean stop.
     #[error("the replica has failed, and its last writes may not be on disk: {0}")]
     Failed(String),
 }

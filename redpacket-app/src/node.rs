@@ -85,9 +85,10 @@ pub enum NodeError {
     /// A server, or a task without which the node cannot serve, stopped unexpectedly.
     #[error("a server has stopped: {0}")]
     Server(#[from] ServerExit),
-    /// A write or an fsync has failed. The process must end at once, without a clean stop.
+    /// A write, an fsync or an essential task has failed. The process must end at once, without a
+    /// clean stop.
     #[error("the replica has failed, and its last writes may not be on disk: {0}")]
-    DiskFailure(String),
+    Failed(String),
 }
 
 /// How a server, or a task without which the node cannot serve, has ended.
@@ -115,12 +116,12 @@ impl ServerExit {
 }
 
 impl NodeError {
-    /// Exit code of the process: 70 for a disk failure, so that the node is not restarted
+    /// Exit code of the process: 70 for a failed replica, so that the node is not restarted
     /// automatically.
     #[must_use]
     pub const fn exit_code(&self) -> u8 {
         match self {
-            Self::DiskFailure(_) => 70,
+            Self::Failed(_) => 70,
             Self::Config(_)
             | Self::MetricsToken(_)
             | Self::Tls(_)
@@ -217,7 +218,7 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
             replica.stop().await;
             return Ok(());
         }
-        reason = replica.failed() => return Err(NodeError::DiskFailure(reason)),
+        reason = replica.failed() => return Err(NodeError::Failed(reason)),
     };
 
     let app = new_app(&config, &replica, &directory, &tls, keys, secrets.programs)?;
@@ -241,7 +242,7 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
         exit = &mut http => Err(ServerExit::of(exit.map(Ok)).into()),
         exit = &mut notifier => Err(ServerExit::of(exit.map(Ok)).into()),
         Some(exit) = hosting.join_next() => Err(ServerExit::of(exit.map(Ok)).into()),
-        reason = replica.failed() => return Err(NodeError::DiskFailure(reason)),
+        reason = replica.failed() => return Err(NodeError::Failed(reason)),
     };
     drop(monitor);
 
@@ -265,7 +266,7 @@ fn connection_limiter(config: &Config) -> ConnectionLimiter {
     ConnectionLimiter::new(MAX_CONNECTIONS, reserved)
 }
 
-/// Announces the shutdown, and after `delay` waits for the calls in flight. Errors: `DiskFailure`.
+/// Announces the shutdown, and after `delay` waits for the calls in flight. Errors: `Failed`.
 async fn finish_calls(
     shutdown: &Shutdown,
     replica: &RaftNode,
@@ -278,7 +279,7 @@ async fn finish_calls(
 
     tokio::select! {
         () = finished => Ok(()),
-        reason = replica.failed() => Err(NodeError::DiskFailure(reason)),
+        reason = replica.failed() => Err(NodeError::Failed(reason)),
     }
 }
 

@@ -379,7 +379,8 @@ impl RaftNode {
     }
 
     /// Completes with the reason when the node has failed: a write or fsync failed, so the content
-    /// of the disk is unknown, or the data directory was replaced. The process must exit at once.
+    /// of the disk is unknown, the data directory was replaced, or an essential task has panicked. The
+    /// process must exit at once.
     pub async fn failed(&self) -> String {
         let mut failed = self.failed.subscribe();
         let reason = failed.wait_for(Option::is_some).await;
