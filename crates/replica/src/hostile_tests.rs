@@ -180,7 +180,7 @@ fn follower_refuses_an_entry_that_changed_in_the_leaders_memory() {
     let is_accepted = |payload: Payload| {
         let append = AppendEntriesRequest::<Config> {
             vote: Vote { leader_id, committed: true },
-            prev_log_id: None,
+            prev_log_id: Some(LogId::new(leader_id, 8)),
             entries: vec![Entry { log_id, payload: openraft::EntryPayload::Normal(payload) }],
             leader_commit: None,
         };

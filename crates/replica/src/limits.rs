@@ -269,6 +269,9 @@ pub const fn reserved_descriptors(shards: usize) -> usize {
     PER_PROCESS + shards * PER_SHARD
 }
 
+/// The highest log index that a peer may send, so that adding to it cannot overflow.
+pub(crate) const MAX_LOG_INDEX: u64 = 1 << 62;
+
 /// The highest Raft term that a peer may send at `now_ms`, a time since the Unix epoch.
 ///
 /// Raft panics when a term overflows. A fixed limit would let a hostile member block all elections,

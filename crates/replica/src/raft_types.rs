@@ -117,3 +117,8 @@ pub(crate) type Vote = VoteOf<Config>;
 pub(crate) type StoredMembership = StoredMembershipOf<Config>;
 pub(crate) type SnapshotMeta = SnapshotMetaOf<Config>;
 pub(crate) type Snapshot<Data> = SnapshotOf<Config, Data>;
+
+/// Whether two entries can be in one log. There, the order of the ids is the order of their indexes.
+pub(crate) fn can_share_log(first: LogId, second: LogId) -> bool {
+    first.cmp(&second) == first.index.cmp(&second.index)
+}

@@ -25,7 +25,7 @@ use super::pins::LogPins;
 use super::read_buffer::ReadBuffer;
 use crate::codec;
 use crate::limits::{MAX_APPLY_AHEAD_BYTES, SCRUB_STEP_BYTES};
-use crate::raft_types::{Config, Entry, LogId, Vote};
+use crate::raft_types::{Config, Entry, LogId, Vote, can_share_log};
 
 struct SharedState {
     state: ShardLogState,
@@ -228,10 +228,9 @@ impl ShardLog {
         // A deposed leader may have other entries, and Raft refuses them.
         let is_current = state.vote.is_none_or(|own| own.leader_id <= vote.leader_id);
 
-        // Within one log, the order of the ids is the order of their indexes.
         if is_current
             && let Some(committed) = state.committed.max(state.purged)
-            && let Some(id) = ids.find(|id| id.cmp(&committed) != id.index.cmp(&committed.index))
+            && let Some(id) = ids.find(|id| !can_share_log(*id, committed))
         {
             shared.conflict.get_or_insert_with(|| {
                 format!(

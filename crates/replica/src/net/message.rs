@@ -17,6 +17,7 @@ use tercet_machine::{
     Tagged, Writer,
 };
 
+use super::log_id_checks::{check_append, check_snapshot};
 use super::vectored::{VectoredMessage, VectoredWriter};
 use crate::Urgency;
 use crate::cluster_clock::ClockReport;
@@ -400,11 +401,13 @@ impl Request {
                 }
                 Self::SnapshotChunk { id, name, offset, chunk }
             }
-            kind::SNAPSHOT_INSTALL => Self::SnapshotInstall {
-                id: input.u64()?,
-                vote: read_vote(&mut input)?,
-                meta: codec::read_snapshot_meta(&mut input)?,
-            },
+            kind::SNAPSHOT_INSTALL => {
+                let id = input.u64()?;
+                let vote = read_vote(&mut input)?;
+                let meta = codec::read_snapshot_meta(&mut input)?;
+                check_snapshot(&vote, &meta)?;
+                Self::SnapshotInstall { id, vote, meta }
+            }
             kind::PROPOSE => Self::Propose {
                 level: FeatureLevel(input.u32()?),
                 request: RequestId::decode(&mut input)?,
@@ -490,7 +493,10 @@ fn read_append(input: &mut Reader) -> Result<AppendEntriesRequest<Config>, Decod
     for _ in 0..input.count(MAX_APPEND_ENTRIES)? {
         entries.push(codec::read_entry(&input.bytes()?)?);
     }
-    Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
+
+    let append = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
+    check_append(&append)?;
+    Ok(append)
 }
 
 fn read_files(input: &mut Reader) -> Result<Vec<SnapshotFile>, DecodeError> {
@@ -658,9 +664,9 @@ mod tests {
     use crate::raft_types::{Entry, Payload, StoredMembership};
 
     const SHARD: ShardId = ShardId(7);
-    /// The protocol version and the shard.
     const VOTE: &str = "0000000000000005 0000000000000004 01";
     const LOG_ID: &str = "0000000000000001 0000000000000002 0000000000000003";
+    const PREVIOUS_LOG_ID: &str = "0000000000000001 0000000000000002 0000000000000002";
     const EIGHT: &str = "0000000000000008";
     const NINE: &str = "0000000000000009";
     /// The text `hi` with its length.
@@ -700,7 +706,7 @@ mod tests {
         let entry = Entry { log_id: log_id(), payload: EntryPayload::Normal(Payload::new(hi())) };
         let append = AppendEntriesRequest::<Config> {
             vote: vote(),
-            prev_log_id: None,
+            prev_log_id: Some(LogId::new(log_id().leader_id, 2)),
             entries: vec![entry],
             leader_commit: Some(log_id()),
         };
@@ -712,6 +718,7 @@ mod tests {
             last_log_id: Some(log_id()),
             last_membership: StoredMembership::new(None, membership),
         };
+        let frame = format!("0000001f 191b0ae0 {LOG_ID} 01 6869");
         let members = format!("00000001 00000001 {NINE} 00000001 {NINE} {HI}");
         vec![
             request_row(&Request::Vote(transfer_vote), &format!("01 {VOTE} 01 {LOG_ID} 01 {VOTE}")),
@@ -725,7 +732,7 @@ mod tests {
             ),
             request_row(
                 &Request::Append(append),
-                &format!("04 {VOTE} 00 01 {LOG_ID} 00000001 0000001f 191b0ae0 {LOG_ID} 01 6869"),
+                &format!("04 {VOTE} 01 {PREVIOUS_LOG_ID} 01 {LOG_ID} 00000001 {frame}"),
             ),
             request_row(
                 &Request::SnapshotOffer { id: 8, files },

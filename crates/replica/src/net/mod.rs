@@ -14,6 +14,7 @@ mod heartbeat_acks;
 mod heartbeat_sender;
 mod link;
 mod link_monitor;
+mod log_id_checks;
 mod membership_info;
 mod message;
 mod multiplexer;
@@ -45,7 +46,7 @@ pub use router::ForwardedCallHandler;
 pub(crate) use router::{ShardRouter, ShardRpc};
 pub use service::ReplicationService;
 pub(crate) use snapshot::{
-    IncomingSnapshot, OfferDecision, SnapshotRecipient, TransferKey, send_snapshot,
+    IncomingSnapshot, LogRetention, OfferDecision, SnapshotRecipient, TransferKey, send_snapshot,
 };
 #[cfg(feature = "simulation")]
 pub(crate) use transport::ResponseStream;

@@ -18,7 +18,6 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tercet_machine::{DecodeError, ShardId};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::catch_up::{AppendInfo, CatchUpThrottle, StreamThrottle};
@@ -29,13 +28,11 @@ use super::message::{
     AppendResult, Request, read_append_result, read_response, read_vote_response,
 };
 use super::purge_limit::end_behind_purge_limit;
-use super::snapshot::{SnapshotRecipient, send_snapshot_paced};
+use super::snapshot::{LogRetention, SnapshotRecipient, send_snapshot_paced};
 use super::transport::{ConnectionClass, Transport, TransportError, call};
 use crate::codec;
-use crate::log::LogPins;
 use crate::raft_types::{Config, Snapshot, Vote};
 use crate::state::SnapshotData;
-use crate::volume::Volume;
 
 /// The pause between calls to an unreachable peer. It is short, so that the peer catches up soon
 /// after a restart.
@@ -47,10 +44,7 @@ pub(crate) struct Peers {
     pub transport: Arc<dyn Transport>,
     /// The last index of this node's log.
     pub last_index: Arc<AtomicU64>,
-    /// Entries up to this index are purged even if a slow follower still needs them.
-    pub purge_limit: watch::Receiver<u64>,
-    pub log_pins: LogPins,
-    pub volume: Volume,
+    pub log: LogRetention,
     pub catch_up: Arc<CatchUpThrottle>,
     pub heartbeat_acks: Arc<HeartbeatAcks>,
     pub heartbeat_timeout: Duration,
@@ -72,9 +66,7 @@ impl Peers {
             address: node.addr.clone(),
             transport: Arc::clone(&self.transport),
             last_index: Arc::clone(&self.last_index),
-            purge_limit: self.purge_limit.clone(),
-            log_pins: self.log_pins.clone(),
-            volume: self.volume.clone(),
+            log: self.log.clone(),
             catch_up: Arc::clone(&self.catch_up),
             heartbeat_sender: Arc::new(heartbeat_sender),
             heartbeat_acks: Arc::clone(&self.heartbeat_acks),
@@ -106,9 +98,7 @@ pub(crate) struct Peer {
     address: String,
     transport: Arc<dyn Transport>,
     last_index: Arc<AtomicU64>,
-    purge_limit: watch::Receiver<u64>,
-    log_pins: LogPins,
-    volume: Volume,
+    log: LogRetention,
     catch_up: Arc<CatchUpThrottle>,
     heartbeat_sender: Arc<HeartbeatSender>,
     heartbeat_acks: Arc<HeartbeatAcks>,
@@ -161,13 +151,26 @@ impl Peer {
     }
 }
 
-/// Decodes a response on an append stream.
+/// Decodes a response on an append stream. `vote` is that of the stream's requests, if it has any.
+/// `last_index` is the end of this node's log.
 fn read_append_response(
     response: Result<Bytes, TransportError>,
+    vote: Option<Vote>,
+    last_index: u64,
 ) -> Result<AppendResult, RPCError<Config>> {
     let response = response.map_err(|error| rpc_error(&error))?;
     let body = read_response(response).map_err(|error| network_error(error.to_string()))?;
-    read_append_result(body).map_err(bad_response)
+    let result = read_append_result(body).map_err(bad_response)?;
+
+    // Raft would continue after that entry, whether it exists or not.
+    if let Ok(Some(matched)) = result
+        && (matched.index > last_index
+            || vote.is_none_or(|vote| matched.leader_id > vote.leader_id))
+    {
+        let reason = format!("the follower has confirmed entry {matched}, which is not in the log");
+        return Err(network_error(reason));
+    }
+    Ok(result)
 }
 
 /// Whether a request is empty although committed entries follow its position. openraft makes such
@@ -230,6 +233,7 @@ impl RaftNetworkV2<Config> for Peer {
                 return Ok(futures::stream::iter([Ok(response)]).boxed());
             }
 
+            let vote = first.as_ref().map(|first| first.vote);
             let prev_log_id = first.as_ref().and_then(|first| first.prev_log_id);
             // The first request is always sent, because it may be a probe.
             let later = input.take_while(|append| ready(!lacks_purged_entries(append)));
@@ -251,8 +255,11 @@ impl RaftNetworkV2<Config> for Peer {
             let opened = self.transport.stream(self.class, &self.address, messages);
             let responses = opened.await.map_err(|error| rpc_error(&error))?;
 
-            let results = responses.map(read_append_response);
-            Ok(end_behind_purge_limit(results, prev_log_id, self.purge_limit.clone()).boxed())
+            let log_end = Arc::clone(&self.last_index);
+            let results = responses.map(move |response| {
+                read_append_response(response, vote, log_end.load(Ordering::Relaxed))
+            });
+            Ok(end_behind_purge_limit(results, prev_log_id, self.log.purge_limit.clone()).boxed())
         })
     }
 
@@ -286,9 +293,7 @@ impl RaftNetworkV2<Config> for Peer {
             transport: &*self.transport,
             address: &self.address,
         };
-        let time_limit = option.hard_ttl();
-        let transfer =
-            send_snapshot_paced(&to, &self.log_pins, &self.volume, vote, snapshot, time_limit);
+        let transfer = send_snapshot_paced(&self.log, &to, vote, snapshot, option.hard_ttl());
 
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
@@ -331,12 +336,15 @@ fn bad_response(error: DecodeError) -> RPCError<Config> {
 mod tests {
     use futures::FutureExt as _;
     use openraft::impls::leader_id_adv::LeaderId;
+    use tokio::sync::watch;
 
     use super::super::message::{write_append_result, write_response};
     use super::super::transport::ResponseStream;
     use super::super::vectored::VectoredMessage;
     use super::*;
+    use crate::log::LogPins;
     use crate::raft_types::LogId;
+    use crate::volume::Volume;
 
     const LEADER: LeaderId<u64, u64> = LeaderId { term: 1, node_id: 1 };
 
@@ -372,15 +380,33 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_follower_cannot_confirm_an_entry_beyond_the_log() {
+        let vote = Some(Vote { leader_id: LEADER, committed: true });
+        let of_later_term = LogId::new(LeaderId { term: 2, ..LEADER }, 7);
+        let table = [(at(7), true), (at(8), false), (at(u64::MAX), false), (of_later_term, false)];
+
+        for (matched, is_accepted) in table {
+            let response = write_response(Ok::<_, &str>(write_append_result(&Ok(Some(matched)))));
+            assert_eq!(
+                read_append_response(Ok(response), vote, 7).is_ok(),
+                is_accepted,
+                "{matched}"
+            );
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn append_stream_ends_when_its_entries_are_purged() {
         let peers = Peers {
             shard: ShardId(1),
             transport: Arc::new(AcceptingFollower),
             last_index: Arc::default(),
-            purge_limit: watch::channel(0).1,
-            log_pins: LogPins::default(),
-            volume: Volume::unlimited(),
+            log: LogRetention {
+                pins: LogPins::default(),
+                purge_limit: watch::channel(0).1,
+                volume: Volume::unlimited(),
+            },
             catch_up: Arc::default(),
             heartbeat_acks: Arc::default(),
             heartbeat_timeout: RETRY_PAUSE,

@@ -415,7 +415,13 @@ impl ShardRouter {
         shard: ShardId,
         message: Bytes,
     ) -> Option<AppendEntriesRequest<Config>> {
-        let (message_shard, request) = Request::decode(message).ok()?;
+        let (message_shard, request) = match Request::decode(message) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                tracing::warn!(shard = shard.0, ?peer, %error, "a leader has sent invalid entries");
+                return None;
+            }
+        };
         if message_shard != shard
             || peer.authorize(&request).is_err()
             || self.check_member(peer, shard).is_err()

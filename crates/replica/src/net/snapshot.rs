@@ -11,6 +11,7 @@ use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 use tercet_machine::{Layout as _, ShardId, Writer};
 use tercet_runtime::{run_blocking, run_in_place};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::message::{
@@ -103,6 +104,15 @@ impl IncomingSnapshot {
     }
 }
 
+/// What decides how long a leader keeps its log for the followers.
+#[derive(Clone)]
+pub(crate) struct LogRetention {
+    pub pins: LogPins,
+    /// Entries up to this index are purged even if a slow follower still needs them.
+    pub purge_limit: watch::Receiver<u64>,
+    pub volume: Volume,
+}
+
 /// The receiver of a snapshot.
 pub(crate) struct SnapshotRecipient<'a> {
     pub shard: ShardId,
@@ -154,11 +164,10 @@ fn streaming_error(error: &TransportError) -> StreamingError<Config> {
 }
 
 /// As [`send_snapshot`], for Raft, which repeats a failed attempt at once. It pins the entries that
-/// the snapshot needs.
+/// the snapshot needs, and fails once the follower could no longer continue from the snapshot.
 pub(super) async fn send_snapshot_paced(
+    log: &LogRetention,
     to: &SnapshotRecipient<'_>,
-    log_pins: &LogPins,
-    volume: &Volume,
     vote: Vote,
     snapshot: Snapshot<SnapshotData>,
     time_limit: Duration,
@@ -168,13 +177,21 @@ pub(super) async fn send_snapshot_paced(
 
     let relocated = snapshot.snapshot.relocated_index;
     let last = snapshot.meta.last_log_id.map_or(0, |id| id.index);
-    let pin = log_pins.pin(Pinned::Snapshot { relocated, last });
+    let pin = log.pins.pin(Pinned::Snapshot { relocated, last });
     let began = Instant::now();
-    let sent = send_snapshot(to, vote, snapshot, time_limit).await;
+
+    let mut purge_limit = log.purge_limit.clone();
+    let sent = tokio::select! {
+        biased;
+        sent = send_snapshot(to, vote, snapshot, time_limit) => sent,
+        Ok(_) = purge_limit.wait_for(|limit| *limit > last) => {
+            Err(network_error(format!("the log is purged beyond the snapshot of entry {last}")))
+        }
+    };
     drop(pin);
 
     if sent.is_err() {
-        pause_after_failure(log_pins, volume, began.elapsed()).await;
+        pause_after_failure(log, began.elapsed()).await;
     }
     sent
 }
@@ -185,9 +202,10 @@ pub(super) async fn send_snapshot_paced(
 /// could keep this node from ever freeing the space of deleted bodies. With several of them, the
 /// pauses have to overlap. That delays a follower by up to `attempt_time`, so it is done only while
 /// this node is short of space.
-async fn pause_after_failure(log_pins: &LogPins, volume: &Volume, attempt_time: Duration) {
+async fn pause_after_failure(log: &LogRetention, attempt_time: Duration) {
     let began = Instant::now();
-    while log_pins.has_snapshot() && volume.space().is_short() && began.elapsed() < attempt_time {
+    while log.pins.has_snapshot() && log.volume.space().is_short() && began.elapsed() < attempt_time
+    {
         sleep(OTHER_TRANSFERS_POLL_INTERVAL).await;
     }
 
@@ -292,6 +310,7 @@ mod tests {
     use super::super::transport::ResponseStream;
     use super::super::vectored::VectoredMessage;
     use super::*;
+    use crate::raft_types::LogId;
 
     /// A receiver of one file. The connection breaks after each chunk that it stores.
     struct BreakingTransport {
@@ -383,6 +402,34 @@ mod tests {
         }
     }
 
+    fn retention(pins: &LogPins, volume: Volume) -> LogRetention {
+        LogRetention { pins: pins.clone(), purge_limit: watch::channel(0).1, volume }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn transfer_ends_when_the_log_is_purged_beyond_its_snapshot() {
+        let vote = Vote::new_committed(1, 1);
+        let last_log_id = Some(LogId::new(vote.leader_id, 20));
+        let meta = SnapshotMeta { last_log_id, ..SnapshotMeta::default() };
+        let snapshot = SnapshotData::of_memory(BTreeMap::from([("a".into(), Bytes::new())]));
+        let snapshot = Snapshot { meta, snapshot };
+
+        let pins = LogPins::default();
+        let (announcer, purge_limit) = watch::channel(0);
+        let log = LogRetention { purge_limit, ..retention(&pins, Volume::unlimited()) };
+        let transport = &HangingTransport;
+        let to = SnapshotRecipient { shard: ShardId(1), transport, address: "peer:1" };
+        let time_limit = Duration::from_secs(600);
+        let mut attempt = pin!(send_snapshot_paced(&log, &to, vote, snapshot, time_limit));
+
+        announcer.send_replace(20);
+        timeout(Duration::from_secs(10), &mut attempt).await.expect_err("entry 21 is in the log");
+
+        announcer.send_replace(21);
+        let sent = timeout(2 * MAX_RETRY_PAUSE, attempt).await.expect("the transfer ends");
+        assert!(sent.is_err() && pins.is_empty(), "{sent:?}");
+    }
+
     #[tokio::test(start_paused = true)]
     async fn snapshot_stays_closed_for_a_while_after_a_failed_attempt() {
         let time_limit = Duration::from_secs(10);
@@ -393,9 +440,8 @@ mod tests {
         let to = SnapshotRecipient { shard: ShardId(1), transport, address: "peer:1" };
         let pins = LogPins::default();
         let vote = Vote::new_committed(1, 1);
-        let volume = Volume::unlimited();
-        let mut attempt =
-            pin!(send_snapshot_paced(&to, &pins, &volume, vote, snapshot, time_limit));
+        let log = retention(&pins, Volume::unlimited());
+        let mut attempt = pin!(send_snapshot_paced(&log, &to, vote, snapshot, time_limit));
 
         timeout(Duration::from_secs(1), &mut attempt).await.expect_err("the offer is waiting");
         assert!(!pins.is_empty(), "the log may be purged during the transfer");
@@ -413,13 +459,13 @@ mod tests {
 
         let transport = &HangingTransport;
         let to = SnapshotRecipient { shard: ShardId(1), transport, address: "peer:1" };
-        let volume = Volume::from_fn(|| (0, 1 << 30));
+        let log = retention(pins, Volume::from_fn(|| (0, 1 << 30)));
         let time_limit = Duration::from_secs(10);
         loop {
             let snapshot = SnapshotData::of_memory(BTreeMap::from([("a".into(), Bytes::new())]));
             let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot };
             let vote = Vote::new_committed(1, 1);
-            let attempt = send_snapshot_paced(&to, pins, &volume, vote, snapshot, time_limit);
+            let attempt = send_snapshot_paced(&log, &to, vote, snapshot, time_limit);
             attempt.await.expect_err("the receiver has not answered");
         }
     }
@@ -450,7 +496,7 @@ mod tests {
         let _other_transfer = pins.pin(Pinned::Snapshot { relocated: 0, last: 1 });
 
         let began = Instant::now();
-        pause_after_failure(&pins, &Volume::unlimited(), Duration::from_secs(600)).await;
+        pause_after_failure(&retention(&pins, Volume::unlimited()), Duration::from_secs(600)).await;
         assert_eq!(began.elapsed(), MAX_RETRY_PAUSE);
     }
 

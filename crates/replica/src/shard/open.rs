@@ -39,7 +39,7 @@ use crate::errors::StartError;
 use crate::identity::NodeMetadata;
 use crate::limits::{MAX_PROPOSALS_WAITING, MAX_PROPOSALS_WAITING_BYTES};
 use crate::log::ShardLog;
-use crate::net::{CatchUpThrottle, Peers, ShardRouter, Transport};
+use crate::net::{CatchUpThrottle, LogRetention, Peers, ShardRouter, Transport};
 use crate::raft_types::Config;
 use crate::rng;
 use crate::state::{AppliedState, Applier, ApplyLoop, RowEngine};
@@ -223,9 +223,11 @@ impl ShardSetup {
             shard: self.id,
             transport: Arc::clone(&self.transport),
             last_index: log.last_index(),
-            purge_limit: log.watch_purge_limit(),
-            log_pins: log.pins().clone(),
-            volume: self.metadata.volume.clone(),
+            log: LogRetention {
+                pins: log.pins().clone(),
+                purge_limit: log.watch_purge_limit(),
+                volume: self.metadata.volume.clone(),
+            },
             catch_up: Arc::clone(&self.catch_up),
             heartbeat_acks: leadership.heartbeat_acks(),
             heartbeat_timeout: self.timers.response_timeout(),
