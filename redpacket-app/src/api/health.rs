@@ -85,8 +85,9 @@ pub(crate) async fn monitor(app: Arc<App>) -> Infallible {
 
 async fn log_problems(replica: &RaftNode) -> Infallible {
     let mut log = ProblemLog::default();
+    let mut pause = PROBLEM_LOG_INTERVAL;
     loop {
-        tokio::time::sleep(PROBLEM_LOG_INTERVAL).await;
-        log.update(&problem_list::of_cluster(&cluster_health(replica).await));
+        tokio::time::sleep(pause).await;
+        pause = log.update(&problem_list::of_cluster(&cluster_health(replica).await));
     }
 }

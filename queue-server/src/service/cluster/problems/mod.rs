@@ -77,18 +77,19 @@ pub(crate) async fn health_and_problems(service: &QueueService) -> (HealthReport
 /// Logs the problems until the node stops.
 pub(crate) async fn log_problems(service: QueueService) {
     let mut log = ProblemLog::default();
+    let mut pause = PROBLEM_LOG_INTERVAL;
     loop {
-        sleep(PROBLEM_LOG_INTERVAL).await;
+        sleep(pause).await;
         if service.node().shutdown().is_announced() {
             return;
         }
 
         let mut list = service.problem_list().lock().await;
         // Usually Prometheus has just asked.
-        if list.is_older_than(PROBLEM_LOG_INTERVAL) {
+        if list.is_older_than(pause) {
             renew(&service, &mut list).await;
         }
-        log.update(&visible_problems(&list, &|_, _| true));
+        pause = log.update(&visible_problems(&list, &|_, _| true));
     }
 }
 
