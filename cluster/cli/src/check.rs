@@ -17,8 +17,8 @@ use crate::target::CommonOptions;
 /// Commands of `tercet check`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CheckCommand {
-    /// Verify and compare the replicas of all queue shards. Exits with 1 if some differ, with 3 if
-    /// not all could be compared.
+    /// Verify and compare the replicas of all queue shards, which pauses their writes for a moment.
+    /// Exits with 1 if some differ, with 3 if not all could be compared.
     #[command(after_help = "Example: tercet check replicas")]
     Replicas,
 }
