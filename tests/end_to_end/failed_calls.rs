@@ -2,17 +2,23 @@
 
 use std::process::Command;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tercet_tests::local::{LocalCluster, output_text};
 
 /// Sends a message through SQS at the node with this index, and returns the request id.
 fn send(cluster: &LocalCluster, index: usize, queue: &str) -> String {
+    let url = format!("http://localhost/000000000000/{queue}");
+    let request = json!({"QueueUrl": url, "MessageBody": "confidential"});
+    call(cluster, index, "SendMessage", &request)
+}
+
+/// Calls an action of SQS at the node with this index, and returns the request id.
+fn call(cluster: &LocalCluster, index: usize, action: &str, request: &Value) -> String {
     let url = format!(
         "http://{}",
         cluster.cluster_file()["queue"][index]["http"].as_str().expect("an address")
     );
-    let request =
-        json!({"QueueUrl": format!("{url}/000000000000/{queue}"), "MessageBody": "confidential"});
+    let target = format!("x-amz-target: AmazonSQS.{action}");
 
     let mut curl = Command::new("curl");
     curl.args([
@@ -24,7 +30,7 @@ fn send(cluster: &LocalCluster, index: usize, queue: &str) -> String {
         "--user",
         "AKIDlocal:local",
     ]);
-    curl.args(["-H", "x-amz-target: AmazonSQS.SendMessage", "-d", &request.to_string(), &url]);
+    curl.args(["-H", &target, "-d", &request.to_string(), &url]);
     let response = output_text(&curl.output().expect("run curl"));
     response
         .lines()
@@ -48,6 +54,16 @@ fn the_log_follows_a_call_and_explains_its_failure() {
     cluster.run_ok(&["queue", "create", "orders"]);
 
     assert_eq!(lines_with(&cluster, "a call has failed"), "");
+
+    // SQS lets a program create its queue at each start. That fails only with other attributes.
+    call(&cluster, 0, "CreateQueue", &json!({"QueueName": "orders"}));
+    assert_eq!(lines_with(&cluster, "a call was refused"), "");
+    let audited = lines_with(&cluster, r#"outcome="unchanged""#);
+    assert!(audited.contains(r#"operation="CreateQueue" subject="orders""#), "{audited}");
+
+    let other_queue = json!({"QueueName": "orders", "Attributes": {"DelaySeconds": "7"}});
+    let conflict = lines_with(&cluster, &call(&cluster, 0, "CreateQueue", &other_queue));
+    assert!(conflict.contains("a call was refused"), "{conflict}");
 
     let at_any_node =
         [0, 1].map(|index| lines_with(&cluster, &send(&cluster, index, "orders"))).concat();

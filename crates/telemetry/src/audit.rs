@@ -62,7 +62,7 @@ pub struct AuditEvent {
     pub subject: String,
     /// The fields of the request, and the ids in its reply; see [`crate::AuditFields`].
     pub details: String,
-    /// `done`, `refused`, `not-applied` or `unknown`.
+    /// `done`, `unchanged`, `refused`, `not-applied` or `unknown`.
     pub outcome: &'static str,
     /// The text of the failure.
     pub error: Option<String>,
@@ -73,7 +73,7 @@ pub struct AuditEvent {
 pub enum AuditKind {
     /// A change that may have been made. It is always logged.
     Change,
-    /// A successful read or sign-in. Repeats are counted.
+    /// A successful read or sign-in, or a call that has found nothing to change. Repeats are counted.
     Read,
     /// A failed call of an authenticated caller.
     Failure,

@@ -63,7 +63,7 @@ mod tests;
 mod topics;
 
 pub(crate) use self::access::audit_log::AuditEntry;
-pub(crate) use self::access::caller::{Caller, DEV_CALLER, Origin};
+pub(crate) use self::access::caller::{Caller, DEV_CALLER, ExpectedRefusal, Origin};
 pub(crate) use self::access::cluster_key::ClusterKeys;
 #[cfg(test)]
 pub(crate) use self::access::cluster_key::LOCAL_CLUSTER_KEY;

@@ -33,7 +33,8 @@ use super::settle::SettleParams;
 use super::signature::{BodyHash, forwarded, header};
 use super::tags::TagParams;
 use crate::service::{
-    self, Caller, QueueService, RequiredPermission, ServiceError, ServiceOperation, ServiceResult,
+    self, Caller, ExpectedRefusal, QueueService, RequiredPermission, ServiceError,
+    ServiceOperation, ServiceResult,
 };
 
 use crate::sns::{ACCOUNT, arn};
@@ -253,6 +254,19 @@ impl SqsCall<'_> {
         request: O,
     ) -> impl Future<Output = ServiceResult<O::Reply>> {
         with_timeout(CALL_TIMEOUT, self.service.call(self.caller, request))
+    }
+
+    /// As [`Self::call`]. Returns `None` for the expected `refusal`, which is not logged as a failure.
+    pub(super) async fn call_expecting<O: ServiceOperation>(
+        &self,
+        request: O,
+        refusal: ExpectedRefusal,
+    ) -> ServiceResult<Option<O::Reply>> {
+        let caller = self.caller.expecting(refusal);
+        match with_timeout(CALL_TIMEOUT, self.service.call(&caller, request)).await {
+            Err(error) if caller.expects(&error) => Ok(None),
+            result => result.map(Some),
+        }
     }
 
     /// Reads the attributes of a queue. It checks no permission.

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{is_fifo, is_queue_name};
+use tercet_queue_core::{Refusal, is_fifo, is_queue_name};
 use tercet_queue_directory::Permission;
 
 use super::actions::SqsCall;
 use super::control_tags::{self, is_control_tag};
-use super::errors::{SqsError, SqsErrorKind, SqsResult};
+use super::errors::{SqsError, SqsResult};
 use super::ids::{page_start, page_token};
 use super::params::{Entries, Number, QueueOnly, Scalar, Text};
 use super::queue_attributes::parse_bool;
@@ -85,20 +85,18 @@ impl SqsCall<'_> {
             attributes: Some(attributes),
             ..Default::default()
         };
-        match self.call(request).await.map_err(SqsError::from) {
-            Err(SqsError { kind: SqsErrorKind::QueueNameExists, .. }) => {
-                let current = self.read_attributes(queue).await?;
-                let wanted = change.applied_to(current.clone());
-                self.check_same_attributes(queue, &given, &current, &wanted)?;
+        let created =
+            self.call_expecting(request, |it| it.is_refusal(Refusal::QueueExists)).await?;
+        if created.is_none() {
+            let current = self.read_attributes(queue).await?;
+            let wanted = change.applied_to(current.clone());
+            self.check_same_attributes(queue, &given, &current, &wanted)?;
 
-                // AWS ignores the tags here. But a limit that is silently ignored would protect
-                // nothing.
-                for (key, value) in tags.into_iter().filter(|(key, _)| is_control_tag(key)) {
-                    control_tags::check_same(&current, key, &value)?;
-                }
+            // AWS ignores the tags here. But a limit that is silently ignored would protect
+            // nothing.
+            for (key, value) in tags.into_iter().filter(|(key, _)| is_control_tag(key)) {
+                control_tags::check_same(&current, key, &value)?;
             }
-            Err(error) => return Err(error),
-            Ok(_) => {}
         }
         Ok(json!({"QueueUrl": self.queue_url(queue)}))
     }

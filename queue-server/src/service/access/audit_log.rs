@@ -69,6 +69,14 @@ impl AuditEntry {
         }
     }
 
+    /// Logs the entry of a call that has found nothing to change.
+    pub(in crate::service) fn finish_unchanged(mut self) {
+        self.event.outcome = "unchanged";
+        self.event.error = None;
+        // Each worker may create its queue at its start, so the repeats are only counted.
+        self.kind = Some(AuditKind::Read);
+    }
+
     /// Records the fields of a change.
     pub(in crate::service) fn add_request(&mut self, request: &impl Message) {
         self.event.details = FIELDS.of_request(request);

@@ -15,7 +15,7 @@ use crate::service::access::audit_log::AuditEntry;
 use crate::service::access::key_ring::KeyRing;
 use crate::service::access::permissions::RequiredPermission;
 use crate::service::access::session::Session;
-use crate::service::error::{ServiceRefusal, ServiceResult};
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 
 /// The session owner that all callers without a key pair share. See [`Caller::session_owner`].
 const KEYLESS_OWNER: u64 = 1;
@@ -49,7 +49,12 @@ pub(crate) struct Caller {
     pub(crate) origin: Origin,
     /// A caller without a key may do everything.
     key: Option<Arc<AuthenticatedKey>>,
+    /// See [`Self::expecting`].
+    expected_refusal: Option<ExpectedRefusal>,
 }
+
+/// Selects the refusals that are no failure for a protocol.
+pub(crate) type ExpectedRefusal = fn(&ServiceError) -> bool;
 
 /// The secret that the caller has proved to know. It is checked again at each use, because the key
 /// pair may be rotated, be revoked or expire meanwhile.
@@ -63,7 +68,7 @@ struct AuthenticatedKey {
 impl Caller {
     /// A caller that needs no key pair. `name` identifies it in the audit log.
     pub(crate) fn keyless(name: &str, origin: Origin) -> Self {
-        Self { name: name.into(), origin, key: None }
+        Self { name: name.into(), origin, key: None, expected_refusal: None }
     }
 
     pub(super) fn with_key(
@@ -77,6 +82,7 @@ impl Caller {
             name: id.into(),
             origin,
             key: Some(Arc::new(AuthenticatedKey { keys, secret, session })),
+            expected_refusal: None,
         }
     }
 
@@ -87,6 +93,17 @@ impl Caller {
             return None;
         }
         Some(Self { origin, ..self })
+    }
+
+    /// The same caller, for a call whose refusal the client does not see. For example, SQS reports
+    /// success for the creation of a queue that exists. The logs then show no failure either.
+    pub(crate) fn expecting(&self, refusal: ExpectedRefusal) -> Self {
+        Self { expected_refusal: Some(refusal), ..self.clone() }
+    }
+
+    /// Whether this is the refusal of [`Self::expecting`].
+    pub(crate) fn expects(&self, error: &ServiceError) -> bool {
+        self.expected_refusal.is_some_and(|is_expected| is_expected(error))
     }
 
     /// The name under which the caller's rate limit and load are counted. For a caller with a key

@@ -157,7 +157,13 @@ impl<'a> AuthorizedCall<'a> {
     }
 
     /// Records the end of the call. A denial by a quota goes to the audit log, whatever the call.
-    pub(in crate::service) fn finish(self, failure: Option<&ServiceError>) {
+    pub(in crate::service) fn finish(mut self, mut failure: Option<&ServiceError>) {
+        if failure.take_if(|error| self.caller.expects(error)).is_some()
+            && let Some(audit) = self.audit.take()
+        {
+            audit.finish_unchanged();
+        }
+
         self.log(failure);
 
         if let Some(audit) = self.audit {

@@ -17,7 +17,7 @@ use futures::TryFutureExt as _;
 use serde::Deserialize;
 use serde_json::json;
 use tercet_proto::queue::v1::{GetTopicReply, GetTopicRequest};
-use tercet_queue_core::{Refusal, is_queue_name, is_topic_name};
+use tercet_queue_core::{is_queue_name, is_topic_name};
 
 use super::actions::{ActionFuture, SqsCall, action};
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
@@ -26,7 +26,6 @@ use super::params::{Entries, Scalar, Text, texts};
 use super::queue_attributes::parse_bool;
 use super::request::EncodedParams;
 use super::response::EncodedResponse;
-use crate::service::ServiceError;
 use crate::sns::delivery_policy::PolicyError;
 use crate::sns::{ACCOUNT, metadata_key, topic_arn};
 
@@ -227,17 +226,6 @@ fn store(set: &mut Metadata, remove: &mut Vec<String>, name: &str, value: &str) 
         remove.push(metadata_key(name));
     } else {
         set.insert(metadata_key(name), value.to_owned());
-    }
-}
-
-/// Turns the expected `refusal` into `Ok(None)`.
-fn none_if_refused<T>(
-    result: Result<T, ServiceError>,
-    refusal: Refusal,
-) -> Result<Option<T>, ServiceError> {
-    match result {
-        Err(error) if error == refusal.into() => Ok(None),
-        result => result.map(Some),
     }
 }
 

@@ -7,9 +7,7 @@ use tercet_queue_core::{Refusal, is_fifo};
 use tercet_queue_directory::Permission;
 
 use super::subscription_attributes::{ENDPOINT, PRINCIPAL};
-use super::{
-    Metadata, PAGE_SIZE, SERVICE_PAGE_SIZE, SnsParams, invalid, none_if_refused, parse_flag, stored,
-};
+use super::{Metadata, PAGE_SIZE, SERVICE_PAGE_SIZE, SnsParams, invalid, parse_flag, stored};
 use crate::api::sqs::actions::SqsCall;
 use crate::api::sqs::errors::{SqsError, SqsErrorKind, SqsResult};
 use crate::api::sqs::ids::{page_start, page_token, queue_in_arn};
@@ -39,7 +37,9 @@ impl SqsCall<'_> {
             name: name.clone(),
             subscription: Some(subscription),
         };
-        if none_if_refused(self.call(request).await, Refusal::SubscriptionExists)?.is_none() {
+        let subscribed =
+            self.call_expecting(request, |it| it.is_refusal(Refusal::SubscriptionExists));
+        if subscribed.await?.is_none() {
             (name, state) = self.subscribe_again(&topic, endpoint, &given).await?;
         }
 
@@ -146,7 +146,7 @@ impl SqsCall<'_> {
                 subscription,
                 ..Default::default()
             };
-            none_if_refused(self.call(request).await, Refusal::NotConfirmable)?;
+            self.call_expecting(request, |it| it.is_refusal(Refusal::NotConfirmable)).await?;
         }
         Ok((name, current.state()))
     }

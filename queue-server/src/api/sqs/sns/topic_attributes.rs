@@ -11,7 +11,7 @@ use tercet_queue_core::limits::{
 use tercet_queue_core::{Refusal, is_fifo};
 use tercet_queue_directory::Permission;
 
-use super::{AttributeError, SnsParams, invalid, none_if_refused, parse_topic, store, stored};
+use super::{AttributeError, SnsParams, invalid, parse_topic, store, stored};
 use crate::api::sqs::actions::SqsCall;
 use crate::api::sqs::errors::{SqsErrorKind, SqsResult};
 use crate::api::sqs::params::texts;
@@ -265,7 +265,9 @@ impl SqsCall<'_> {
                 expected_metadata: [(metadata_key(POLICY), old_policy.unwrap_or_default())].into(),
                 ..Default::default()
             };
-            if none_if_refused(self.call(request).await, Refusal::MetadataChanged)?.is_some() {
+            let changed =
+                self.call_expecting(request, |it| it.is_refusal(Refusal::MetadataChanged));
+            if changed.await?.is_some() {
                 return Ok(());
             }
         }

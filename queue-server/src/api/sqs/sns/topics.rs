@@ -6,7 +6,7 @@ use tercet_queue_core::{Refusal, is_fifo, is_topic_name};
 use tercet_queue_directory::Permission;
 
 use super::topic_attributes::FIFO_TOPIC;
-use super::{PAGE_SIZE, SERVICE_PAGE_SIZE, SnsParams, invalid, none_if_refused, parse_topic};
+use super::{PAGE_SIZE, SERVICE_PAGE_SIZE, SnsParams, invalid, parse_topic};
 use crate::api::sqs::actions::SqsCall;
 use crate::api::sqs::errors::SqsResult;
 use crate::api::sqs::ids::{page_start, page_token};
@@ -57,7 +57,8 @@ impl SqsCall<'_> {
             attributes: Some(attributes),
             ..Default::default()
         };
-        if none_if_refused(self.call(request).await, Refusal::TopicExists)?.is_some() {
+        let created = self.call_expecting(request, |it| it.is_refusal(Refusal::TopicExists));
+        if created.await?.is_some() {
             return Ok(json!({"TopicArn": new_arn}));
         }
 
@@ -88,13 +89,16 @@ impl SqsCall<'_> {
                 limit: SERVICE_PAGE_SIZE,
                 ..Default::default()
             };
-            for SubscriptionName { name, .. } in self.call(list).await?.subscriptions {
+            let listed = self.call_expecting(list, |it| it.is(ServiceRefusal::QueueNotFound));
+            let Some(listed) = listed.await? else { return Ok(()) };
+
+            for SubscriptionName { name, .. } in listed.subscriptions {
                 let request = UnsubscribeRequest { request: None, topic: topic.clone(), name };
                 let removed =
-                    none_if_refused(self.call(request).await, Refusal::SubscriptionMissing)?;
-                has_unsubscribed |= removed.is_some();
+                    self.call_expecting(request, |it| it.is_refusal(Refusal::SubscriptionMissing));
+                has_unsubscribed |= removed.await?.is_some();
             }
-            self.call(DeleteTopicRequest { request: None, topic: topic.clone() }).await
+            self.call(DeleteTopicRequest { request: None, topic: topic.clone() }).await.map(drop)
         };
         let mut deleted = deletion.await;
 
