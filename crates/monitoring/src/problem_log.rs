@@ -9,8 +9,8 @@ use tracing::Level;
 
 /// The usual time between two checks of the problems. A shorter problem may not be logged.
 pub const PROBLEM_LOG_INTERVAL: Duration = Duration::from_secs(15);
-/// A critical problem is logged only if a second check finds it after this time. An election is
-/// over by then.
+/// A check that finds a new critical problem logs nothing, and is repeated after this time. An
+/// election is over by then.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(3);
 /// One check logs at most this many beginnings, and this many ends. The next check logs the others.
 const MAX_LINES: usize = 50;
@@ -64,7 +64,7 @@ impl ProblemLog {
             }
         }
 
-        // An end has the level of its beginning, so that a filter by level shows both or neither.
+        // An end has the problem's last level, so that a filter by level does not hide it.
         for (reason, level) in ended.into_iter().take(MAX_LINES) {
             log(level, &reason, "ended");
             self.levels.remove(&reason);

@@ -85,10 +85,8 @@ pub(crate) async fn log_problems(service: QueueService) {
         }
 
         let mut list = service.problem_list().lock().await;
-        // Usually Prometheus has just asked.
-        if list.is_older_than(pause) {
-            renew(&service, &mut list).await;
-        }
+        // The list of the last scrape could show an election as if it were still going on.
+        renew(&service, &mut list).await;
         pause = log.update(&visible_problems(&list, &|_, _| true));
     }
 }
