@@ -73,7 +73,10 @@ impl AuditEntry {
     pub(in crate::service) fn finish_unchanged(mut self) {
         self.event.outcome = "unchanged";
         self.event.error = None;
-        // Each worker may create its queue at its start, so the repeats are only counted.
+
+        // Each worker may create its queue at its start. Without details, the repeats are equal, and
+        // are only counted.
+        self.event.details.clear();
         self.kind = Some(AuditKind::Read);
     }
 

@@ -157,17 +157,16 @@ impl<'a> AuthorizedCall<'a> {
     }
 
     /// Records the end of the call. A denial by a quota goes to the audit log, whatever the call.
-    pub(in crate::service) fn finish(mut self, mut failure: Option<&ServiceError>) {
-        if failure.take_if(|error| self.caller.expects(error)).is_some()
-            && let Some(audit) = self.audit.take()
-        {
-            audit.finish_unchanged();
-        }
-
-        self.log(failure);
+    pub(in crate::service) fn finish(self, failure: Option<&ServiceError>) {
+        let is_expected = failure.is_some_and(|error| self.caller.expects(error));
+        self.log(if is_expected { None } else { failure });
 
         if let Some(audit) = self.audit {
-            audit.finish(failure);
+            if is_expected {
+                audit.finish_unchanged();
+            } else {
+                audit.finish(failure);
+            }
         } else if let Some(access) = &self.access
             && failure.is_some_and(is_over_quota)
         {

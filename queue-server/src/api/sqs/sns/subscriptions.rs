@@ -12,6 +12,7 @@ use crate::api::sqs::actions::SqsCall;
 use crate::api::sqs::errors::{SqsError, SqsErrorKind, SqsResult};
 use crate::api::sqs::ids::{page_start, page_token, queue_in_arn};
 use crate::api::sqs::queue_attributes::AttributeTexts;
+use crate::service::ServiceError;
 use crate::sns::{ACCOUNT, links, metadata_key, random_uuid, topic_arn};
 
 impl SqsCall<'_> {
@@ -117,9 +118,10 @@ impl SqsCall<'_> {
         });
 
         let Some(SubscriptionName { name, .. }) = existing else {
-            // Without this permission, a caller does not see the URLs of other teams.
-            if !self.caller.may(Permission::Manage, &topic)
-                && matches!(endpoint, Some(Endpoint::Url(_)))
+            // Without this permission, a caller does not see the URLs of other teams. The check
+            // writes the denial to the audit log.
+            if matches!(endpoint, Some(Endpoint::Url(_)))
+                && self.authorize_grant(Permission::Manage, &topic).is_err()
             {
                 return Err(SqsErrorKind::AccessDenied
                     .because("Another team has subscribed this endpoint."));
@@ -156,25 +158,20 @@ impl SqsCall<'_> {
         let (topic, name) = params.subscription()?;
         self.authorize(Permission::Subscribe, &topic).await?;
 
-        let removal = async {
-            if self.read_subscription(&topic, &name).await?.state() == SubscriptionState::Pending {
-                return Err(invalid(
-                    "SubscriptionArn Reason: Cannot unsubscribe a subscription that is pending confirmation",
-                ));
-            }
-            let request =
-                UnsubscribeRequest { request: None, topic: topic.clone(), name: name.clone() };
-            Ok(self.call(request).await?)
+        let request = GetSubscriptionRequest {
+            topic: topic.clone(),
+            name: name.clone(),
+            measure_bytes: false,
         };
-
-        match removal.await {
-            Err(SqsError {
-                kind: SqsErrorKind::QueueDoesNotExist | SqsErrorKind::ResourceNotFound,
-                ..
-            })
-            | Ok(_) => Ok(()),
-            Err(error) => Err(error),
+        let Some(found) = self.call_expecting(request, is_gone).await? else { return Ok(()) };
+        if found.subscription.unwrap_or_default().state() == SubscriptionState::Pending {
+            return Err(invalid(
+                "SubscriptionArn Reason: Cannot unsubscribe a subscription that is pending confirmation",
+            ));
         }
+
+        self.call_expecting(UnsubscribeRequest { request: None, topic, name }, is_gone).await?;
+        Ok(())
     }
 
     pub(super) async fn list_subscriptions(&self, params: SnsParams) -> SqsResult<Value> {
@@ -303,6 +300,12 @@ impl SqsCall<'_> {
         };
         Ok(self.call(request).await?.subscription.unwrap_or_default())
     }
+}
+
+/// Whether a subscription or its topic does not exist.
+fn is_gone(error: &ServiceError) -> bool {
+    let kind = SqsError::from(error.clone()).kind;
+    matches!(kind, SqsErrorKind::QueueDoesNotExist | SqsErrorKind::ResourceNotFound)
 }
 
 fn is_sns_subscription_of(subscription: &Subscription, endpoint: Option<&Endpoint>) -> bool {
