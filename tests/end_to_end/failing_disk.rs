@@ -41,9 +41,10 @@ fn restart_with_piped_log(
 }
 
 /// Reads the log up to a line that contains `text`, and returns that line. Returns `None` if the
-/// log ends first.
+/// log ends first. The lines are printed, because no file has them if the test fails.
 fn read_until(log: &mut BufReader<ChildStderr>, text: &str) -> Option<String> {
-    log.lines().map_while(Result::ok).find(|line| line.contains(text))
+    let mut lines = log.lines().map_while(Result::ok).inspect(|line| eprintln!("{line}"));
+    lines.find(|line| line.contains(text))
 }
 
 #[tokio::test(flavor = "multi_thread")]
