@@ -2,13 +2,16 @@
 //! as macOS, through `ps`.
 
 use std::ffi::OsStr;
-use std::fs;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::process::Command;
 
 /// Linux truncates the name of a process to this length.
 const MAX_NAME_BYTES: usize = 15;
+/// The command line of a node is much shorter.
+const MAX_COMMAND_LINE_BYTES: usize = 64 * 1024;
 /// Position of the number of threads in `/proc/PID/stat`, after the name.
 const STAT_THREAD_COUNT_FIELD: usize = 17;
 
@@ -35,7 +38,7 @@ pub(super) fn state(pid: u32, binary: &str, data: &Path) -> ProcessState {
 }
 
 fn state_from_proc(pid: u32, binary: &str, data: &Path) -> ProcessState {
-    let Ok(line) = fs::read(format!("/proc/{pid}/cmdline")) else { return ProcessState::Gone };
+    let Ok(line) = read_command_line(pid) else { return ProcessState::Gone };
     if is_node(&line, binary, data) {
         return ProcessState::Running;
     }
@@ -52,6 +55,15 @@ fn state_from_proc(pid: u32, binary: &str, data: &Path) -> ProcessState {
     } else {
         ProcessState::Gone
     }
+}
+
+/// Reads with one system call. If the process exited between two, its line would be cut short, and
+/// look like that of another program.
+fn read_command_line(pid: u32) -> io::Result<Vec<u8>> {
+    let mut line = vec![0; MAX_COMMAND_LINE_BYTES];
+    let bytes = File::open(format!("/proc/{pid}/cmdline"))?.read(&mut line)?;
+    line.truncate(bytes);
+    Ok(line)
 }
 
 /// Whether a command line, with arguments ended by NUL, is that of `binary` with the argument
@@ -132,6 +144,24 @@ mod tests {
         for (line, expected) in table {
             let is_node = is_node(line.as_bytes(), "tercet", Path::new("/c/1"));
             assert_eq!(is_node, expected, "{line:?}");
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn the_command_line_of_an_exiting_process_is_whole_or_empty() {
+        let zeros = "0".repeat(1_000);
+        let whole = ["sleep", "0.002", &zeros, ""].join("\0");
+
+        for _ in 0..100 {
+            let mut child = Command::new("sleep").args(["0.002", &zeros]).spawn().expect("sleep");
+            while child.try_wait().expect("its state").is_none() {
+                let line = read_command_line(child.id()).unwrap_or_default();
+                // Just after its start, it may still have the command line of this test.
+                let is_cut = line.len() < whole.len() && whole.as_bytes().starts_with(&line);
+                assert!(line.is_empty() || !is_cut, "{} bytes", line.len());
+            }
+            child.wait().expect("it has ended");
         }
     }
 
