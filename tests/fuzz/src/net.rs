@@ -1,5 +1,7 @@
 //! The decoders of the replication protocol's requests and responses.
 
+#[path = "../../../crates/replica/src/net/log_id_checks.rs"]
+mod log_id_checks;
 #[path = "../../../crates/replica/src/net/message.rs"]
 mod message;
 #[path = "../../../crates/replica/src/net/vectored.rs"]
