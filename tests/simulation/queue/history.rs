@@ -92,6 +92,12 @@ impl Delivery {
         (ended + time_tolerance < self.visible_from()).then_some(ended)
     }
 
+    /// Whether its delete had succeeded when the receive of `other` began.
+    pub(crate) fn was_delete_answered_before(&self, other: &Self) -> bool {
+        self.delete
+            .is_some_and(|call| call.outcome == Outcome::Applied && call.ended < other.call.began)
+    }
+
     /// The earliest time at which the message may have been deleted.
     pub(crate) fn deleted_from(&self) -> Option<Duration> {
         self.delete.filter(|call| call.outcome != Outcome::NotApplied).map(|call| call.began)

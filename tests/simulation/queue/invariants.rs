@@ -66,12 +66,13 @@ fn has_substitute(history: &History, sent: &Sent) -> bool {
             match key.mode {
                 // Its run has begun after the work was asked for.
                 UniqueMode::UntilDelivered => of_copy.all(|it| it.call.ended >= sent.call.began),
-                // A delete of an earlier delivery has done nothing. A jump of the time can have
-                // ended its visibility timeout, although the delete seems to be in time.
-                UniqueMode::UntilDeleted => of_copy.max_by_key(|it| it.receipt).is_some_and(|it| {
-                    let deleted_by = it.deleted_by(history.time_tolerance);
-                    it.deleted_from().is_some() && deleted_by.is_none_or(|at| at >= sent.call.began)
-                }),
+                UniqueMode::UntilDeleted => {
+                    // A delete that seems to be in time may have done nothing, after a jump of the
+                    // time. A later delivery shows that.
+                    let is_void = of_copy.any(|it| finished.was_delete_answered_before(it));
+                    let deleted_by = finished.deleted_by(history.time_tolerance);
+                    !is_void && deleted_by.is_none_or(|at| at >= sent.call.began)
+                }
                 UniqueMode::Replace => {
                     other.number > sent.number || other.call.outcome == Outcome::Unknown
                 }
