@@ -28,6 +28,8 @@ use crate::register::{Command, Register, RegisterReply, thread_name};
 
 /// Upper bound of every wait.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
+/// How long a node that stops may write its last responses.
+const STOP_GRACE: Duration = Duration::from_secs(1);
 
 /// The calls and streams that the nodes of this process have received.
 pub(crate) static CALLS: AtomicU64 = AtomicU64::new(0);
@@ -336,10 +338,12 @@ impl LoopbackCluster {
             self.nodes.remove(&node).expect("the node is running");
         replica.stop().await;
         drop((stop, hosted, shards, replica));
-        tokio::time::timeout(DEADLINE, server)
-            .await
-            .expect("the server stops in time")
-            .expect("the server does not panic");
+
+        // As the real servers, this does not wait for all connections. If a peer's call was cancelled
+        // while it connected, that connection has no handshake, and never ends.
+        if let Ok(ended) = tokio::time::timeout(STOP_GRACE, server).await {
+            ended.expect("the server does not panic");
+        }
         runtime.end().await;
     }
 
