@@ -169,6 +169,27 @@ fn health_does_not_count_a_backup_that_cannot_be_restored() {
     assert!(health.contains("last backup: none is known"), "{health}");
 }
 
+/// A slow disk or an overloaded host can also stop a shard for some seconds.
+#[cfg(feature = "slow")]
+#[test]
+fn a_backup_outlasts_a_short_outage() {
+    let folder = temp_dir();
+    let target = folder.path().to_str().expect("UTF-8");
+    let cluster = LocalCluster::start();
+    for node in ["2", "3"] {
+        cluster.run_ok(&["dev", "kill", node, "--signal", "9"]);
+    }
+
+    let backup = std::thread::scope(|scope| {
+        let backup = scope.spawn(|| cluster.run(&["backup", "create", target]));
+        std::thread::sleep(Duration::from_secs(6));
+        cluster.run_ok(&["dev", "start", "2"]);
+        backup.join().expect("the command ends")
+    });
+
+    assert!(backup.status.success(), "{}", output_text(&backup));
+}
+
 /// Takes a backup of the one server of `kind`, as an operator does who has only its address.
 fn back_up_alone(cluster: &LocalCluster, kind: &str, args: &[&str]) -> Result<Value, String> {
     let file = cluster.cluster_file();

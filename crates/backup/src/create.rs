@@ -109,8 +109,7 @@ async fn attempt(
         writer.distrust_earlier_chunks().await?;
     }
 
-    let levels = survey.feature_levels();
-    let Snapshot { copies, lacking, time_ms, pause } =
+    let Snapshot { copies, lacking, time_ms, levels, pause } =
         snapshot::begin(cluster, survey, &writer.previous()).await?;
 
     let stored = timeout(MAX_BACKUP_TIME, writer.store_copies(copies, &levels, time_ms)).await;
@@ -132,7 +131,15 @@ async fn attempt(
     })
 }
 
-/// The shards of the target's `newest` backup. There are none if a new backup cannot build on it.
+/// The backup on which a new one builds.
+#[derive(Default)]
+struct Parent {
+    shards: Vec<BackupShard>,
+    /// See [`Header::lacks`].
+    lacks: Vec<String>,
+}
+
+/// Reads the target's `newest` backup. The result is empty if a new backup cannot build on it.
 ///
 /// Errors: `Target`, and unless `takes_over` is set, `OtherCluster` and `UnknownOwner`.
 async fn read_parent(
@@ -141,11 +148,11 @@ async fn read_parent(
     keys: &BackupKeys,
     cluster: &str,
     takes_over: bool,
-) -> Result<Vec<BackupShard>, BackupError> {
+) -> Result<Parent, BackupError> {
     match target.header(newest).await {
         Ok(header) if header.cluster == cluster => {}
         Err(error @ BackupError::Target { .. }) => return Err(error),
-        _ if takes_over => return Ok(Vec::new()),
+        _ if takes_over => return Ok(Parent::default()),
         Ok(_) => return Err(BackupError::OtherCluster(target.to_string())),
         Err(error) => {
             let reason = error.to_string();
@@ -154,11 +161,11 @@ async fn read_parent(
     }
 
     match Backup::read(target, newest, keys).await {
-        Ok(backup) => Ok(backup.shards),
+        Ok(backup) => Ok(Parent { shards: backup.shards, lacks: backup.header.lacks }),
         Err(error @ BackupError::Target { .. }) => Err(error),
         Err(error) => {
             tracing::warn!(%error, "the previous backup cannot be read, so this one is full");
-            Ok(Vec::new())
+            Ok(Parent::default())
         }
     }
 }
@@ -169,8 +176,8 @@ pub(crate) struct Writer<'a> {
     key: &'a BackupKey,
     cluster: String,
     number: u64,
-    /// The shards of the previous backup, if it is this cluster's and can be read.
-    parent: Vec<BackupShard>,
+    /// The previous backup, if it is this cluster's and can be read.
+    parent: Parent,
     /// See [`Target::reusable_from`].
     reusable_from: u64,
     is_full: bool,
@@ -198,7 +205,7 @@ impl<'a> Writer<'a> {
         let newest = target.numbers().await?.last().copied();
         let parent = match newest {
             Some(newest) => read_parent(target, newest, keys, &cluster, options.takes_over).await?,
-            None => Vec::new(),
+            None => Parent::default(),
         };
         let number = newest.unwrap_or(0).saturating_add(1);
 
@@ -224,7 +231,8 @@ impl<'a> Writer<'a> {
 
     pub(crate) fn previous(&self) -> Previous<'_> {
         Previous {
-            shards: &self.parent,
+            shards: &self.parent.shards,
+            lacks: &self.parent.lacks,
             key: &self.key.fingerprint,
             reusable_from: self.reusable_from,
             keeps_other_server: !self.is_full,

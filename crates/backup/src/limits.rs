@@ -9,8 +9,11 @@ pub(crate) const WRITE_PAUSES: [Duration; 4] = [
     Duration::from_secs(2),
     Duration::from_secs(4),
 ];
-/// The time between two such attempts, in which a shard can elect a leader.
+/// The least time between two such attempts.
 pub(crate) const ATTEMPT_GAP: Duration = Duration::from_secs(1);
+/// How long a backup waits for shards that have no working leader, before it omits them. A slow
+/// disk or an overloaded host can stop a shard for several seconds.
+pub(crate) const MAX_OUTAGE_WAIT: Duration = Duration::from_secs(20);
 /// The time to connect to a node, and for its status.
 pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval of pings to a node, and the time for its answer.

@@ -23,11 +23,13 @@ use tonic::Streaming;
 
 use crate::error::BackupError;
 use crate::limits::{
-    ATTEMPT_GAP, MAX_KNOWN_CHUNKS, MAX_PART_BYTES, NODE_TIMEOUT, SOURCE_POLL_INTERVAL,
-    SOURCE_STALL_TIMEOUT, WRITE_PAUSES,
+    ATTEMPT_GAP, MAX_KNOWN_CHUNKS, MAX_OUTAGE_WAIT, MAX_PART_BYTES, NODE_TIMEOUT,
+    SOURCE_POLL_INTERVAL, SOURCE_STALL_TIMEOUT, WRITE_PAUSES,
 };
 use crate::manifest::{BackupShard, Chunk, shard_name};
-use crate::survey::{Cluster, Survey, SurveyedNode, call_error, status_on, timed_out};
+use crate::survey::{
+    Cluster, ShardUnavailable, Survey, SurveyedNode, call_error, status_on, timed_out,
+};
 
 /// A shard of either server.
 pub(crate) type ShardKey = (NodeKind, u32);
@@ -47,6 +49,8 @@ pub(crate) struct Snapshot {
     pub(crate) lacking: BTreeMap<ShardKey, String>,
     /// The cluster time shortly before the pause.
     pub(crate) time_ms: u64,
+    /// The feature level of each server at that time.
+    pub(crate) levels: BTreeMap<NodeKind, u32>,
     /// How long the writes were paused.
     pub(crate) pause: Duration,
 }
@@ -54,6 +58,8 @@ pub(crate) struct Snapshot {
 /// What the previous backup has.
 pub(crate) struct Previous<'a> {
     pub(crate) shards: &'a [BackupShard],
+    /// The names of the shards that it has omitted.
+    pub(crate) lacks: &'a [String],
     /// The fingerprint of the key whose chunks need not be sent again.
     pub(crate) key: &'a str,
     /// The chunks of backups with lower numbers must be sent again.
@@ -96,6 +102,14 @@ impl Previous<'_> {
         keys
     }
 
+    /// Whether a shard is unavailable, and may soon work again. One that the previous backup has
+    /// omitted does not count, so that a long outage does not delay each backup of the others.
+    pub(crate) fn is_new_outage(&self, survey: &Survey, key: ShardKey) -> bool {
+        let (kind, shard) = key;
+        let was_omitted = self.lacks.contains(&shard_name(kind, shard));
+        !was_omitted && survey.leader(kind, shard).is_err_and(ShardUnavailable::is_transient)
+    }
+
     fn known_chunks(&self, key: ShardKey) -> Vec<Bytes> {
         self.reusable_chunks(key)
             .filter_map(|chunk| const_hex::decode(&chunk.id).ok())
@@ -105,13 +119,14 @@ impl Previous<'_> {
     }
 }
 
-/// Begins a copy of every shard. A failed attempt is retried with a longer pause, and the last one
-/// omits the shards that fail.
+/// Begins a copy of every shard. A failed attempt is retried with a longer pause, once the shards
+/// have leaders or [`MAX_OUTAGE_WAIT`] has passed. The last attempt omits the shards that fail.
 pub(crate) async fn begin(
     cluster: &Cluster,
     mut survey: Survey,
     previous: &Previous<'_>,
 ) -> Result<Snapshot, BackupError> {
+    let deadline = Instant::now() + MAX_OUTAGE_WAIT;
     let [earlier @ .., last] = WRITE_PAUSES;
     for max_pause in earlier {
         let attempt = Attempt { cluster, previous, max_pause, is_last: false };
@@ -120,8 +135,7 @@ pub(crate) async fn begin(
             result => return result,
         }
 
-        sleep(ATTEMPT_GAP).await;
-        survey = cluster.survey().await?;
+        survey = attempt.wait_for_leaders(deadline).await?;
     }
 
     Attempt { cluster, previous, max_pause: last, is_last: true }.run(&survey).await
@@ -165,7 +179,26 @@ impl Attempt<'_> {
 
         let time_ms =
             survey.time_ms() + u64::try_from((began - surveyed_at).as_millis()).unwrap_or(0);
-        Ok(Snapshot { copies, lacking, time_ms, pause })
+        Ok(Snapshot { copies, lacking, time_ms, levels: survey.feature_levels(), pause })
+    }
+
+    /// Surveys the cluster until no shard is worth waiting for, or until `deadline`. Returns the
+    /// last result.
+    async fn wait_for_leaders(&self, deadline: Instant) -> Result<Survey, BackupError> {
+        loop {
+            sleep(ATTEMPT_GAP).await;
+            let survey = self.cluster.survey().await;
+
+            let should_wait = match &survey {
+                Ok(survey) => {
+                    self.shards(survey).iter().any(|key| self.previous.is_new_outage(survey, *key))
+                }
+                Err(error) => matches!(error, BackupError::Cluster(_)),
+            };
+            if !should_wait || Instant::now() >= deadline {
+                return survey;
+            }
+        }
     }
 
     /// Pauses the writes of all shards, begins their copies, and resumes the writes.

@@ -181,8 +181,17 @@ pub(crate) enum ShardUnavailable<'a> {
     NoLeader,
     #[error("it has no majority")]
     NoMajority,
+    #[error("its writes do not complete")]
+    Stalled,
     #[error("it has halted")]
     Halted,
+}
+
+impl ShardUnavailable<'_> {
+    /// Whether the shard often works again within seconds, without an operator.
+    pub(crate) const fn is_transient(self) -> bool {
+        matches!(self, Self::NoLeader | Self::NoMajority | Self::Stalled)
+    }
 }
 
 /// The statuses of the nodes at about one moment.
@@ -339,11 +348,14 @@ impl Survey {
             self.replicas(kind, shard).filter(|(_, replica)| replica.role() == Role::Leader);
         let (node, replica) =
             leaders.max_by_key(|(_, replica)| replica.term).ok_or(ShardUnavailable::NoLeader)?;
-        if replica.cut_off || replica.stalled {
-            return Err(ShardUnavailable::NoMajority);
-        }
         if !replica.halted.is_empty() {
             return Err(ShardUnavailable::Halted);
+        }
+        if replica.cut_off {
+            return Err(ShardUnavailable::NoMajority);
+        }
+        if replica.stalled {
+            return Err(ShardUnavailable::Stalled);
         }
         Ok((node, replica))
     }

@@ -434,8 +434,13 @@ async fn a_shard_that_a_working_directory_has_forgotten_is_left_out() {
     let fixture = Fixture::new();
     let writer = fixture.begin("a", CreateOptions::default()).await.expect("it begins");
     let shards = [store(&writer, 3, "a").await];
-    let previous =
-        Previous { shards: &shards, key: "", reusable_from: 0, keeps_other_server: true };
+    let previous = Previous {
+        shards: &shards,
+        lacks: &[],
+        key: "",
+        reusable_from: 0,
+        keeps_other_server: true,
+    };
     for (role, is_kept) in [(Role::Leader, false), (Role::Follower, true)] {
         // The forgotten shard may have replicas, or none.
         for other_shard in [3, 1] {
@@ -444,6 +449,23 @@ async fn a_shard_that_a_working_directory_has_forgotten_is_left_out() {
             assert_eq!(next.contains(&(NodeKind::Queue, 3)), is_kept);
         }
     }
+}
+
+#[tokio::test]
+async fn only_the_first_backup_in_an_outage_waits_for_the_shard() {
+    let fixture = Fixture::new();
+    let key = (NodeKind::Queue, 1);
+    let outage = survey_of(&[(1, 1, Role::Follower)]);
+
+    let first = fixture.begin("a", CreateOptions::default()).await.expect("it begins");
+    assert!(first.previous().is_new_outage(&outage, key));
+    assert!(!first.previous().is_new_outage(&survey_of(&[(1, 1, Role::Leader)]), key));
+    assert!(!first.previous().is_new_outage(&outage, (NodeKind::App, 1)), "no such node responds");
+    let mut shards = vec![store(&first, 0, "a").await];
+    first.finish(&mut shards, [key].into_iter(), 0).await.expect("it is finished");
+
+    let second = fixture.begin("a", CreateOptions::default()).await.expect("it begins");
+    assert!(!second.previous().is_new_outage(&outage, key));
 }
 
 #[tokio::test]
