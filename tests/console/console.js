@@ -358,7 +358,9 @@ async function showsFailedNodes() {
   await follow("Overview");
   const problem = page.getByRole("listitem").filter({ hasText: "Node 3 is down" });
   await problem.getByText("First seen").waitFor();
-  await problem.getByText("Start it again, check its network, or replace it.").waitFor();
+  await problem
+    .getByText("Start it, restart it if it hangs, check its network, or replace it.")
+    .waitFor();
   await problem.getByRole("link").click();
   await tercet("dev", "start", "3");
   await node(3, "up").waitFor();

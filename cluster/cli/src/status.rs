@@ -669,7 +669,8 @@ pub(crate) mod tests {
         assert_eq!(json["health"], "degraded");
         assert_eq!(
             json["reasons"][0],
-            "node 3 is down: cannot be reached; start it again, check its network, or replace it"
+            "node 3 is down: cannot be reached; start it, restart it if it hangs, check its \
+             network, or replace it"
         );
         let shard = &json["nodes"][1]["shards"][0];
         let fields = ["shard", "role", "term", "committed", "applied", "behind", "halted"];

@@ -325,7 +325,8 @@ impl ServerCheck<'_> {
             let reason = if reason.is_empty() { text } else { reason };
             if !chosen {
                 let problem = Problem::LimitReached { reason, advice };
-                self.add(&format!("{kind}shard {shard} "), problem);
+                let name = shard_name(kind, *shard, self.has_app_nodes);
+                self.add(&format!("{name} "), problem);
             }
             for name in names {
                 self.warn(format!("{name}: {reason}"), advice);
@@ -554,10 +555,13 @@ pub fn is_ledger_shard(shard: u32) -> bool {
     shard % 2 == 1
 }
 
-/// The operator of the payment server thinks in sets. Each has a ledger shard and then a packet
-/// shard.
+/// A shard's number, and what it contains unless that is queues. The operator of the payment server
+/// thinks in sets. Each has a ledger shard and then a packet shard.
 fn shard_name(kind: &str, shard: u32, is_app: bool) -> String {
-    if !is_app || shard == 0 {
+    if shard == ShardId::DIRECTORY.0 {
+        return format!("{kind}shard {shard} (directory)");
+    }
+    if !is_app {
         return format!("{kind}shard {shard}");
     }
 
@@ -816,7 +820,7 @@ mod tests {
                     });
                 },
                 "degraded",
-                "shard 0 has reached a limit",
+                "shard 0 (directory) has reached a limit",
             ),
             (|[node, ..]| node.directory_full = true, "degraded", "all names are in use"),
             (|[node, ..]| node.shards[0].cut_off = true, "unavailable", "no majority answers"),

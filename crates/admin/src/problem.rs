@@ -2,6 +2,7 @@
 //!
 //! A reason follows its subject, such as "node 2" or "shard 1:".
 //! It has no figure that keeps changing, because it is also the label of an alert.
+//! Advice begins with "if this lasts" where a node that has just hung shows the same for a while.
 
 use tercet_machine::FORMAT_VERSION;
 
@@ -106,13 +107,15 @@ impl Problem<'_> {
                 "see what waits, and end the hold with",
             )
             .with_command("tercet cluster release"),
+            // A process that hangs looks the same as one that has ended.
             Self::Down { reason } => Finding::new(
                 format!("is down: {reason}"),
-                "start it again, check its network, or replace it",
+                "start it, restart it if it hangs, check its network, or replace it",
             ),
-            Self::DownWithoutMajority { reason } => {
-                Finding::new(format!("is down: {reason}"), "start it again, or check its network")
-            }
+            Self::DownWithoutMajority { reason } => Finding::new(
+                format!("is down: {reason}"),
+                "start it, restart it if it hangs, or check its network",
+            ),
             Self::OtherFormat(version) => Finding::new(
                 format!("has format version {version}, not {FORMAT_VERSION}"),
                 "run the same build on all nodes",
@@ -134,11 +137,12 @@ impl Problem<'_> {
             ),
             Self::LinkRelayed { peer } => Finding::new(
                 format!("reaches node {peer} only through another node"),
-                "check the network between them",
+                "if this lasts, check the network between them",
             ),
-            Self::LinkBroken { peer } => {
-                Finding::new(format!("cannot reach node {peer}"), "check the network between them")
-            }
+            Self::LinkBroken { peer } => Finding::new(
+                format!("cannot reach node {peer}"),
+                "if this lasts, check the network between them",
+            ),
             Self::ClockOffset { direction } => Finding::new(
                 format!("has a system clock that is far {direction} the cluster's time"),
                 "correct the clock, or if it is right, run",
@@ -151,7 +155,7 @@ impl Problem<'_> {
             Self::DirectoryStale => Finding::new(
                 "reaches no leader of the directory, so it learns of no new queue and no \
                  revoked key",
-                "start a majority of shard 0, which is the directory, or check the network",
+                "if this lasts, start a majority of the directory's voters, or check the network",
             ),
             Self::QueueUnreachable => Finding::new(
                 "gets no answer from the queue cluster, so credits and webhooks can wait",
@@ -219,7 +223,9 @@ impl Problem<'_> {
                 Finding::new("is read-only after a recovery", "run: redpacket-app unlock")
             }
             Self::Stopped => Finding::new("has stopped", "read its log"),
-            Self::NotFollowing => Finding::new("does not follow the leader", "check its network"),
+            Self::NotFollowing => {
+                Finding::new("does not follow the leader", "if this lasts, check its network")
+            }
             Self::NotApplying => Finding::new("applies no entries", "check its disk"),
             Self::Behind => Finding::new(
                 "has fallen behind the leader",
