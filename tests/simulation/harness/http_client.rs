@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 /// `timeout connect` and `timeout check` of the documented HAProxy.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a request has no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
