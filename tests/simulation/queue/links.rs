@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use tokio::time::{sleep, timeout};
 
 use super::maintenance::{QUEUE, SECOND, run, send, voters};
@@ -60,6 +60,48 @@ async fn forwarding_node(cluster: &Cluster) -> u64 {
     others.find(|node| *node != directory_leader).expect("five nodes")
 }
 
+/// The node through which `node` reaches `peer`, if any.
+async fn relay_between(cluster: &Cluster, node: u64, peer: u64) -> Option<u64> {
+    let status = cluster.status().await;
+    let status = status.responding().find(|it| node_id(&it.node) == node).expect("it runs");
+    let fault = status.link_faults.iter().find(|fault| node_id(&fault.node) == peer)?;
+    if fault.relay.is_empty() { None } else { Some(node_id(&fault.relay)) }
+}
+
+#[test]
+fn an_overloaded_link_is_tried_again_less_and_less_often() {
+    run(5, 1, async |cluster| {
+        let [leader, ..] = voters(cluster, 1).await;
+        let node = forwarding_node(cluster).await;
+        time_until_served(node, 5_000).await;
+        cluster.inject(Fault::Links(Links::throttled(vec![node], vec![leader])));
+
+        // Together they send six times as much as the link carries.
+        let end = now() + 60 * SECOND;
+        let clients = (0..3).map(async |_| {
+            while now() < end {
+                send(node, QUEUE, 100_000).await.expect("a relay carries it");
+                sleep(SECOND / 2).await;
+            }
+        });
+        let watch = async {
+            let mut is_relayed = Vec::new();
+            while now() < end {
+                is_relayed.push(relay_between(cluster, node, leader).await.is_some());
+                sleep(SECOND).await;
+            }
+            is_relayed
+        };
+        let (_, is_relayed) = join(join_all(clients), watch).await;
+
+        let returns = is_relayed.windows(2).filter(|pair| *pair == [true, false]).count();
+        assert!((1..=4).contains(&returns), "it has become direct {returns} times");
+
+        cluster.heal_all();
+        cluster.wait_until_healthy().await.expect("the link becomes direct again");
+    });
+}
+
 #[test]
 fn a_link_that_drops_large_packets_is_bypassed_quickly() {
     run(5, 1, async |cluster| {
@@ -87,10 +129,7 @@ fn a_relay_that_hangs_is_replaced_quickly() {
             time_until_served(node, 1).await;
             pause(900..1_100).await;
         }
-        let status = cluster.status().await;
-        let status = status.responding().find(|it| node_id(&it.node) == node).expect("it runs");
-        let fault = status.link_faults.iter().find(|fault| node_id(&fault.node) == leader);
-        let relay = node_id(&fault.expect("the link is relayed").relay);
+        let relay = relay_between(cluster, node, leader).await.expect("the link is relayed");
 
         cluster.inject(Fault::Paused { node: relay });
         let stall = time_until_served(node, 1).await;

@@ -16,6 +16,9 @@
 //! direct one. A small lead means nothing, because the other route does not carry the link's
 //! traffic.
 //!
+//! An overloaded link answers its probes as soon as a relay has taken its traffic. So the return to
+//! the direct route backs off if it does not last.
+//!
 //! A change of route discards the part of a message that has arrived. So a slow transfer has a
 //! grace period without probes. The period doubles whenever a change interrupts the transfer, and
 //! so each message arrives in the end.
@@ -50,7 +53,9 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(900);
 /// The relays that are tried at once.
 const MAX_RELAYS: usize = 8;
 /// A link becomes direct again after that route has answered this many probes in a row.
-const DIRECT_PROBES_TO_RETURN: u32 = 4;
+const MIN_PROBES_TO_RETURN: u32 = 4;
+/// That number doubles whenever a return lasts less than [`UNSTABLE_PERIOD`], up to this one.
+const MAX_PROBES_TO_RETURN: u32 = 32;
 /// A link is unstable if its route or its state has changed this often within [`UNSTABLE_PERIOD`].
 const UNSTABLE_CHANGES: usize = 3;
 const UNSTABLE_PERIOD: Duration = Duration::from_secs(10);
@@ -101,6 +106,9 @@ struct Watched {
     probed_at: Option<Instant>,
     /// The probes in a row that the direct route has answered while the link was relayed.
     direct_successes: u32,
+    /// How many of them are needed to return to the direct route, and when they last sufficed.
+    probes_to_return: u32,
+    returned_at: Option<Instant>,
     /// When probes have last changed the link, oldest first.
     changed_at: [Option<Instant>; UNSTABLE_CHANGES],
 }
@@ -143,6 +151,8 @@ impl Watched {
             is_probing: false,
             probed_at: None,
             direct_successes: 0,
+            probes_to_return: MIN_PROBES_TO_RETURN,
+            returned_at: None,
             changed_at: Default::default(),
         }
     }
@@ -264,16 +274,31 @@ impl Watched {
             _ => {}
         }
 
-        let route = match finding.route {
-            Some(route) if self.direct_successes < DIRECT_PROBES_TO_RETURN => route,
-            _ => Route::Direct,
-        };
+        let route = self.choose_route(finding.route);
         self.set_route(route);
 
         if self.link.fault() != former_fault {
             self.changed_at[0] = Some(Instant::now());
             self.changed_at.rotate_left(1);
         }
+    }
+
+    /// The route that a probe has `found`, unless it is time to return to the direct one.
+    fn choose_route(&mut self, found: Option<Route>) -> Route {
+        let Some(route) = found else { return Route::Direct };
+        if self.direct_successes >= self.probes_to_return {
+            self.returned_at = Some(Instant::now());
+            return Route::Direct;
+        }
+
+        if self.link.is_direct() && route != Route::Direct {
+            self.probes_to_return = if is_recent(self.returned_at, UNSTABLE_PERIOD) {
+                (2 * self.probes_to_return).min(MAX_PROBES_TO_RETURN)
+            } else {
+                MIN_PROBES_TO_RETURN
+            };
+        }
+        route
     }
 
     fn set_route(&self, route: Route) {
