@@ -1,10 +1,13 @@
 //! Passwords at the same moment, and what a payment password costs.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
+use tercet_wait::Wait;
 
 use crate::codes::{LOCKED_OUT, PAY_PASSWORD_WRONG, SIGN_IN_FAILED};
 use crate::http_api::hex_id;
-use crate::node::Node;
+use crate::node::{Node, WAIT_TIMEOUT};
 
 const PAY_PASSWORD: &str = "135790";
 
@@ -19,19 +22,28 @@ fn start() -> Node {
     node
 }
 
-/// Sends a packet to the other user. Returns the error code, or 0 if it is not refused.
+/// Returns the error code of a call, or 0 if it has succeeded. On a busy machine, some of many
+/// calls at once are shed or not applied. They are repeated.
+fn code_of(node: &Node, path: &str, form: &Value) -> u16 {
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(50));
+    loop {
+        let response = node.post(path, form, None);
+        match response.status_and_code() {
+            (200, _) => return 0,
+            (429 | 503, 0) => wait.sleep_blocking(format_args!("{path}: {response:?}")),
+            (_, 0) => panic!("{path} has neither succeeded nor been refused: {response:?}"),
+            (_, code) => return code,
+        }
+    }
+}
+
+/// Sends a packet to the other user. Returns as [`code_of`].
 fn send(node: &Node, user: u128, number: u128, password: &str) -> u16 {
     let packet = json!({
         "user": hex_id(user), "order": hex_id(number << 8), "kind": "direct",
         "recipients": [hex_id(3 - user)], "total_fen": 1, "shares": 1, "pay_password": password,
     });
-    loop {
-        match node.post("/api/send", &packet, None).status_and_code() {
-            // On a busy machine, many sends at once are shed.
-            (429, 0) => std::thread::sleep(std::time::Duration::from_millis(50)),
-            (_, code) => return code,
-        }
-    }
+    code_of(node, "/api/send", &packet)
 }
 
 /// Makes `count` calls at once. Returns their error codes, sorted.
@@ -50,7 +62,7 @@ fn correct_payment_passwords_at_once_all_pass_and_guesses_get_five_answers() {
     let node = start();
     let withdraw = |number, password| {
         let withdrawal = json!({ "user": hex_id(1), "id": hex_id(number), "amount_fen": 1, "password": password });
-        node.post("/api/withdraw", &withdrawal, None).status_and_code().1
+        code_of(&node, "/api/withdraw", &withdrawal)
     };
     let pay = |number: u128, password| {
         if number.is_multiple_of(2) {
@@ -130,7 +142,7 @@ fn correct_sign_ins_at_once_lock_nobody_out_and_guesses_get_five_answers() {
         let form = json!({
             "username": "ann", "name": "Ann", "password": password, "recovery_code": "e".repeat(32),
         });
-        node.post(path, &form, None).status_and_code().1
+        code_of(&node, path, &form)
     };
     assert_eq!(call("/api/sign-up", "correct horse"), 0);
     // With one attempt left, a correct one that was counted would lock the others out.
