@@ -4,6 +4,7 @@
 //! result.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use clap::Args;
 use redpacket_proto::admin::v1::audits_client::AuditsClient;
@@ -12,16 +13,21 @@ use serde_json::Value;
 use tercet_admin::replica_check::{self, ReplicaHash, ShardHashes};
 use tercet_cli::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use tercet_cli::error::Error;
-use tercet_cli::limits::AUDIT_TIMEOUT;
-use tercet_cli::output::{BAD, GOOD, Output, Progress, Record, WARNING, out};
+use tercet_cli::limits::{AUDIT_TIMEOUT, CALL_TIMEOUT};
+use tercet_cli::output::{BAD, GOOD, Output, Progress, Record, WARNING, note, out};
 use tercet_cli::target::CommonOptions;
 use tercet_cli::{admin, connection};
+use tercet_proto::credentials::Authorized;
+use tercet_proto::outcome::{OUTCOME, Outcome, outcome_of};
+use tokio::time::{Instant, sleep};
 use tonic::{Response, Status};
 
 use crate::money::WithMoney as _;
 
 /// The number of the invariant that all replicas of a shard are equal.
 const REPLICAS_EQUAL_INVARIANT: u32 = 12;
+/// The pause before the nodes are tried again.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Options of `redpacket-app audit`.
 #[derive(Clone, Copy, Debug, Args)]
@@ -48,7 +54,8 @@ pub(crate) async fn run(options: &CommonOptions, args: AuditArgs) -> Result<bool
 }
 
 /// Runs a full audit on the first app node that answers, and adds the comparison of the replicas.
-/// Fails if no app node answers. The audit can pass although some replicas were not compared.
+/// Fails if no app node answers, or if the audit still fails after half a minute. It can pass
+/// although some replicas were not compared.
 pub async fn fetch(cluster: &ClusterFile) -> Result<AuditReply, Error> {
     let (reply, _is_complete) =
         fetch_and_compare(cluster, AuditArgs { full: true, set: None }).await?;
@@ -58,31 +65,67 @@ pub async fn fetch(cluster: &ClusterFile) -> Result<AuditReply, Error> {
 /// As [`fetch`]. Also returns `false` if a comparison of the replicas was incomplete.
 async fn fetch_and_compare(
     cluster: &ClusterFile,
-    AuditArgs { full, set }: AuditArgs,
+    args: AuditArgs,
 ) -> Result<(AuditReply, bool), Error> {
-    // A node that hangs would delay the audit for a minute, so it is tried last.
     let nodes = cluster.of(NodeKind::App);
-    let mut nodes: Vec<_> = nodes.iter().zip(admin::fetch_statuses(nodes).await).collect();
-    nodes.sort_by_key(|(_, view)| view.reply.is_err());
-
-    let mut last_error = Error::NoApp;
-    for (node, _) in nodes {
-        let client = AuditsClient::new(connection::authorized(&node.grpc)?);
-        let call = |job| {
-            let mut client = client.clone();
-            async move { client.audit(AuditRequest { full, job, set: set.map(u32::from) }).await }
-        };
-        match follow(call, |reply| Some(reply)).await {
-            Ok(reply) if !full => return Ok((reply, true)),
-            Ok(mut reply) => {
-                let (item, is_complete) = compare_replicas(cluster.of(NodeKind::App), set).await;
-                merge_item(&mut reply, item);
-                return Ok((reply, is_complete));
-            }
-            Err(status) => last_error = Error::status("audit")(status),
-        }
+    let mut reply = audit_with_retries(nodes, args).await?;
+    if !args.full {
+        return Ok((reply, true));
     }
-    Err(last_error)
+
+    let (item, is_complete) = compare_replicas(nodes, args.set).await;
+    merge_item(&mut reply, item);
+    Ok((reply, is_complete))
+}
+
+/// An election interrupts the audit on every node. So while some node answers with a failure, they
+/// are all tried again, for up to [`CALL_TIMEOUT`] after the first such answer.
+async fn audit_with_retries(nodes: &[NodeEntry], args: AuditArgs) -> Result<AuditReply, Error> {
+    let mut deadline = None;
+    loop {
+        // A node that hangs would delay the audit for a minute, so it is tried last.
+        let mut ordered: Vec<_> = nodes.iter().zip(admin::fetch_statuses(nodes).await).collect();
+        ordered.sort_by_key(|(_, view)| view.reply.is_err());
+
+        let mut failures = Vec::new();
+        for (node, _) in ordered {
+            let status = match audit_on(connection::authorized(&node.grpc)?, args).await {
+                Ok(reply) => return Ok(reply),
+                Err(status) => status,
+            };
+            if matches!(outcome_of(&status), Outcome::Refused { .. }) {
+                return Err(Error::status("audit")(status));
+            }
+            if is_answer(&status) {
+                deadline.get_or_insert_with(|| Instant::now() + CALL_TIMEOUT);
+            }
+            failures.push(status);
+        }
+
+        // An answer says more than a failed connection.
+        let failure = failures.into_iter().max_by_key(is_answer).ok_or(Error::NoApp)?;
+        if !is_answer(&failure) || deadline.is_none_or(|deadline| Instant::now() >= deadline) {
+            return Err(Error::status("audit")(failure));
+        }
+
+        note(&format!("{}; trying again", failure.message()));
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn audit_on(channel: Authorized, args: AuditArgs) -> Result<AuditReply, Status> {
+    let client = AuditsClient::new(channel);
+    let call = |job| {
+        let mut client = client.clone();
+        let request = AuditRequest { full: args.full, job, set: args.set.map(u32::from) };
+        async move { client.audit(request).await }
+    };
+    follow(call, |reply| Some(reply)).await
+}
+
+/// Whether a failure comes from a node, and not from the connection to it.
+fn is_answer(status: &Status) -> bool {
+    status.metadata().contains_key(OUTCOME)
 }
 
 /// Repeats a call with the number of its job until the audit has ended, and shows the progress.

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-pub(crate) use tercet_cli::limits::{
-    CALL_TIMEOUT, FIRST_SHARD, POLL_INTERVAL, READY_TIMEOUT, SHARDS,
-};
+pub(crate) use tercet_cli::limits::{CALL_TIMEOUT, FIRST_SHARD, POLL_INTERVAL, SHARDS};
 
 /// How long a check waits for all payments to arrive after the load. It is long because of one
 /// case: if a server dies before it has booked or queued the credit of an opened share, the app

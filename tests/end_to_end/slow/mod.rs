@@ -2,6 +2,7 @@
 //! and the measurement that needs jemalloc. Only `./tests/run --all` builds them.
 
 mod applications;
+mod audits;
 mod backups;
 mod chaos_scripts;
 mod client_memory;

@@ -7,14 +7,13 @@ use futures::stream::{self, StreamExt as _};
 use redpacket_cli::audit;
 use redpacket_client::Id;
 use redpacket_client::phone::{CreditState, PhoneError, StatementLine};
-use redpacket_proto::admin::v1::AuditReply;
 use tercet_cli::cluster_dir::ClusterFile;
 use tercet_cli::error::Error;
 use tokio::time::sleep;
 
 use super::reference_model::{ReferenceModel, StatementDifferences};
 use super::{PaymentResults, Phone, SimulatedUsers};
-use crate::limits::{CONCURRENT_USER_CALLS, READY_TIMEOUT, SETTLE_TIMEOUT};
+use crate::limits::{CONCURRENT_USER_CALLS, SETTLE_TIMEOUT};
 use crate::sets::hex;
 
 /// Pause before accounts with missing credits are read again.
@@ -93,7 +92,7 @@ impl SimulatedUsers {
             }
         }
 
-        let audit = fetch_audit(cluster).await?;
+        let audit = audit::fetch(cluster).await?;
         Ok(PaymentResults { totals: model.totals(), differences, audit })
     }
 }
@@ -137,17 +136,6 @@ async fn statement(phone: &Phone) -> Result<Vec<StatementLine>, PhoneError> {
         cursor = page.next;
         if cursor == 0 {
             return Ok(lines);
-        }
-    }
-}
-
-/// Fetches the servers' audit. Failed calls are retried, because leaders may still be changing.
-async fn fetch_audit(cluster: &ClusterFile) -> Result<AuditReply, Error> {
-    let deadline = Instant::now() + READY_TIMEOUT;
-    loop {
-        match audit::fetch(cluster).await {
-            Err(Error::Call { .. }) if Instant::now() < deadline => sleep(CHECK_PAUSE).await,
-            result => return result,
         }
     }
 }
