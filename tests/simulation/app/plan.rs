@@ -36,6 +36,12 @@ impl Plan {
         Self { seed, app, queue, shrinks_limits: rng.random_bool(0.7) }
     }
 
+    /// A random plan without what takes long in a build that is not optimised.
+    pub(crate) fn small(seed: u64) -> Self {
+        let plan = Self::random(seed);
+        Self { app: plan.app.small(2), queue: plan.queue.small(1), ..plan }
+    }
+
     /// Two sets on three nodes without faults, for a bug that shows by itself.
     pub(crate) const fn quiet(seed: u64) -> Self {
         Self {

@@ -95,6 +95,11 @@ impl ClusterPlan {
         }
     }
 
+    /// The same changes and faults, in the smallest cluster and the shortest time.
+    pub(crate) fn small(self, units: u32) -> Self {
+        Self { nodes: 3, replicas: 3, units, fault_phase: Duration::from_secs(3), ..self }
+    }
+
     pub(crate) fn has(&self, change: Change) -> bool {
         self.changes.contains(&change)
     }

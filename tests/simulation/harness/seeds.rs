@@ -75,7 +75,7 @@ pub(crate) fn assert_repeatable(run: impl Fn(u64) -> Report) {
     assert_eq!(first.fingerprint, second.fingerprint, "{first}\n\n{second}");
 }
 
-/// Runs the first few seeds. None may have a violation.
+/// Runs the first few seeds of the quick tests. None may have a violation.
 pub(crate) fn check_first_seeds(run: impl Fn(u64) -> Report) {
     for seed in 1..=QUICK_SEEDS {
         let report = run(seed);

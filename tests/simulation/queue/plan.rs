@@ -91,6 +91,18 @@ impl Plan {
         }
     }
 
+    /// A random plan without what takes long in a build that is not optimised.
+    pub(crate) fn small(seed: u64) -> Self {
+        let plan = Self::random(seed);
+        Self {
+            cluster: plan.cluster.small(1),
+            hogs: Vec::new(),
+            has_crowd: false,
+            has_expiring_backlog: false,
+            ..plan
+        }
+    }
+
     /// Three nodes without faults, for a bug that shows by itself.
     pub(crate) fn quiet(seed: u64, feature: Feature) -> Self {
         Self {

@@ -21,8 +21,8 @@ fn a_seed_repeats_exactly() {
 }
 
 #[test]
-fn first_seeds() {
-    check_first_seeds(run_seed);
+fn small_runs() {
+    check_first_seeds(|seed| run_plan(Plan::small(seed), || (), inject_faults));
 }
 
 #[cfg(feature = "slow")]
