@@ -596,6 +596,10 @@ fn node_problems<'a>(status: &'a StatusReply, responding: &[RespondingNode]) -> 
         }
     }
 
+    for peer in &status.congested_links {
+        problems.push(Problem::LinkCongested { peer });
+    }
+
     if status.clock_offset_ms != 0 {
         let direction = if status.clock_offset_ms > 0 { "ahead of" } else { "behind" };
         problems.push(Problem::ClockOffset { direction });
@@ -764,7 +768,7 @@ mod tests {
     #[test]
     fn healthy_means_that_each_shard_commits_and_accepts_sends() {
         type Change = fn(&mut [StatusReply; 3]);
-        let table: [(Change, &str, &str); 25] = [
+        let table: [(Change, &str, &str); 26] = [
             (|[node, ..]| node.lacks_queue = true, "degraded", "no answer from the queue cluster"),
             (
                 |[first, second, stranger]| {
@@ -803,6 +807,7 @@ mod tests {
             (|[node, ..]| node.refuses_signatures = true, "degraded", "refuses all signed calls"),
             (|[node, ..]| node.wall_ms = 3_600_000, "degraded", "disagree on the time"),
             (|[node, ..]| node.link_faults = link_to_2("3"), "degraded", "node 2 only through"),
+            (|[node, ..]| node.congested_links = vec!["2".to_owned()], "degraded", "congested"),
             (
                 |[node, peer, _]| {
                     peer.node = "2".to_owned();

@@ -35,6 +35,9 @@ pub(crate) enum Problem<'a> {
     LinkRelayed {
         peer: &'a str,
     },
+    LinkCongested {
+        peer: &'a str,
+    },
     LinkBroken {
         peer: &'a str,
     },
@@ -138,6 +141,10 @@ impl Problem<'_> {
             Self::LinkRelayed { peer } => Finding::new(
                 format!("reaches node {peer} only through another node"),
                 "if this lasts, check the network between them",
+            ),
+            Self::LinkCongested { peer } => Finding::new(
+                format!("has a congested link to node {peer}"),
+                "if this lasts, check the network and the processors of both hosts, or send less",
             ),
             Self::LinkBroken { peer } => Finding::new(
                 format!("cannot reach node {peer}"),

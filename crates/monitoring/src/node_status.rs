@@ -62,6 +62,7 @@ pub fn node_status(
         clock_offset_ms: replica.clock().system_offset_ms(),
         refuses_signatures: replica.clock().refuses_signatures(),
         link_faults: link_faults.collect(),
+        congested_links: replica.congested_links().into_iter().map(name).collect(),
         given_up_nodes: replica.given_up_nodes().into_iter().map(name).collect(),
         panicked_tasks: tercet_runtime::panicked_tasks(),
         drained: replica.is_drained(),

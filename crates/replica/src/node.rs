@@ -406,6 +406,12 @@ impl RaftNode {
         self.links.faults()
     }
 
+    /// The nodes to which this one's forwarded calls have queued up or broken off lately.
+    #[must_use]
+    pub fn congested_links(&self) -> Vec<u64> {
+        self.links.congested()
+    }
+
     /// This node's zone. It is empty if the node has none.
     #[must_use]
     pub fn zone(&self) -> &str {

@@ -52,6 +52,12 @@ impl RaftTimers {
         Duration::from_millis(self.response_ms * 3 / 2)
     }
 
+    /// A ping behind forwarded calls is late after this time. By default that is a little less than
+    /// three heartbeat intervals, or about a second.
+    pub(crate) const fn ping_timeout(self) -> Duration {
+        Duration::from_millis(self.response_ms * 5 / 2)
+    }
+
     /// A write that takes this long is slow: a vote cannot be stored in time.
     pub(crate) const fn slow_after(self) -> Duration {
         Duration::from_millis(self.min_election_ms)

@@ -161,8 +161,8 @@ fn delayed_replication_traffic_leaves_the_cluster_healthy() {
 }
 
 #[test]
-fn boto3_behind_haproxy_outlasts_a_silent_machine_a_broken_link_and_a_bad_time_server() {
-    let failures = "follower's machine|link breaks|all clocks jump ahead";
+fn boto3_behind_haproxy_outlasts_a_silent_machine_bad_networks_and_a_bad_time_server() {
+    let failures = "follower's machine|link breaks|follower's network|all clocks jump ahead";
     let output = Command::new(script("clients"))
         .args(["--only", failures, "--slack", "2"])
         .env("TERCET_BIN", binary("tercet").with_file_name(""))

@@ -186,6 +186,11 @@ async fn probe_node(cluster: &Cluster, probe: &impl Probe, node: u64) -> NodeRes
     let failures = join_all(probes).await.into_iter().collect();
     readiness.push(cluster.check_ready(node).await);
     readiness.retain(|it| !it.as_ref().is_err_and(|it| may_distrust_disk && it.contains("disk")));
+    if cluster.world.has_had_faults() {
+        // Several faults in a row look like congestion, which a node remembers for a while. It
+        // gives this reason only if it has no other. After the faults, health must forget it.
+        readiness.retain(|it| !it.as_ref().is_err_and(|it| it.contains("congested")));
+    }
     NodeResult { node, failures, readiness }
 }
 

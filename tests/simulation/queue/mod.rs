@@ -14,6 +14,9 @@
 mod balancer;
 mod books;
 mod bystander;
+#[cfg(feature = "slow")]
+mod congestion;
+#[cfg(feature = "slow")]
 mod costs;
 #[cfg(feature = "slow")]
 mod disasters;

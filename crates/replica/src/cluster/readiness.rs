@@ -2,8 +2,8 @@
 //!
 //! A node is ready if it can serve some shard: it leads one, or reaches the leader of one. With
 //! follower reads it must also receive that shard's entries. It is not ready while it starts, or
-//! while another node would serve better because this one is sick. The failure of one shard, or of
-//! the directory's majority, leaves the nodes ready for the other shards.
+//! while another node would serve better because this one is sick or its links are congested. The
+//! failure of one shard, or of the directory's majority, leaves the nodes ready for the others.
 //!
 //! The reasons are public, so they have no user data.
 
@@ -53,6 +53,9 @@ impl RaftNode {
         }
         if reasons.is_empty() && !self.can_serve_any_unit(&statuses, Lookups::Any) {
             reasons.push(self.why_no_unit_is_served(&statuses));
+        }
+        if reasons.is_empty() && is_more_congested_than_peers(&statuses) {
+            reasons.push("the links of this node to others are congested".to_owned());
         }
 
         self.was_ready.fetch_or(reasons.is_empty(), Ordering::Relaxed);
@@ -156,6 +159,12 @@ fn is_catching_up(status: &ShardStatus, is_early: bool) -> bool {
     }
 }
 
+/// The comparison in one shard is not enough, because the voters of that shard may only be idle.
+fn is_more_congested_than_peers(statuses: &[ShardStatus]) -> bool {
+    let mut replicas = statuses.iter().filter(|status| !status.is_non_member).peekable();
+    replicas.peek().is_some() && replicas.all(|status| status.health.is_more_congested)
+}
+
 /// What makes the node unfit although it may reach a leader.
 fn replica_fault(status: &ShardStatus) -> Option<String> {
     // Every call needs this node's replica of the directory.
@@ -179,6 +188,24 @@ fn replica_fault(status: &ShardStatus) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn congestion_counts_only_if_the_peers_of_every_replica_have_less() {
+        let replica = |is_more_congested, is_non_member| {
+            let mut status = ShardStatus { is_non_member, ..ShardStatus::default() };
+            status.health.is_more_congested = is_more_congested;
+            status
+        };
+        let table = [
+            (vec![], false),
+            (vec![replica(true, false), replica(true, false)], true),
+            (vec![replica(true, false), replica(false, false)], false),
+            (vec![replica(true, false), replica(false, true)], true),
+        ];
+        for (statuses, expected) in table {
+            assert_eq!(is_more_congested_than_peers(&statuses), expected, "{statuses:?}");
+        }
+    }
 
     #[test]
     fn only_the_directory_and_the_disk_concern_the_whole_node() {

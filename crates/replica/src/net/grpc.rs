@@ -273,6 +273,10 @@ impl Transport for GrpcTransport {
         self.links.to(address).is_unstable.load(Ordering::Relaxed)
     }
 
+    fn count_congested_links(&self) -> usize {
+        self.links.congested().len()
+    }
+
     fn wait_until_gone(&self, address: &str) -> BoxFuture<'static, ()> {
         let link = self.links.to(address);
         let client = self.channel(ConnectionClass::Control, &link).map(client);

@@ -89,6 +89,8 @@ pub(super) struct Link {
     pub direct_error: Mutex<String>,
     /// The probes keep finding something else, as on a link that loses many packets.
     pub is_unstable: AtomicBool,
+    /// Forwarded calls have lately queued up or broken off; see `congestion`.
+    pub is_congested: AtomicBool,
     /// A caller depends on `is_broken`, although there may be no traffic.
     pub was_queried: AtomicBool,
     /// Another node has asked for a tunnel, so the route should be probed.
@@ -110,6 +112,7 @@ impl Link {
             is_broken: AtomicBool::default(),
             direct_error: Mutex::default(),
             is_unstable: AtomicBool::default(),
+            is_congested: AtomicBool::default(),
             was_queried: AtomicBool::default(),
             was_requested: AtomicBool::default(),
             has_slow_progress: AtomicBool::default(),
@@ -210,6 +213,13 @@ impl Links {
     /// The links that are relayed or broken.
     pub(crate) fn faults(&self) -> Vec<LinkFault> {
         self.all().iter().filter_map(|link| link.fault()).collect()
+    }
+
+    /// The nodes to which the links are congested.
+    pub(crate) fn congested(&self) -> Vec<u64> {
+        let links = self.by_address.read();
+        let congested = links.values().filter(|link| link.is_congested.load(Ordering::Relaxed));
+        congested.filter_map(|link| link.node).collect()
     }
 
     /// The channel of one class to a peer. It follows the link's route, and connects at its first

@@ -7,7 +7,8 @@
 //!                                                                      take that        the link is broken
 //! ```
 //! A link whose requests are answered is never probed, so this costs a healthy cluster nothing. A
-//! link that is relayed or broken is probed for as long as it is used.
+//! link that is relayed or broken is probed for as long as it is used. The same task also runs the
+//! `congestion` detector of each link.
 //!
 //! A probe opens a new connection, and is larger than a jumbo frame in both directions. So it also
 //! fails on a path that drops only large packets, where heartbeats still pass.
@@ -37,6 +38,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
 
+use super::congestion::CongestionDetector;
 use super::link::{FurtherRelay, KEEP_ALIVE, Link, Links, ROUND_TRIPS_TO_CONNECT, Route, Traffic};
 use super::transport::ConnectionClass;
 use super::wire::Frame;
@@ -44,6 +46,7 @@ use super::wire::replication_client::ReplicationClient;
 use crate::limits::MESSAGE_TIMEOUT;
 use crate::rng;
 use crate::ticker::Ticker;
+use crate::timers::RaftTimers;
 
 static PROBE: [u8; 9_216] = [0; 9_216];
 /// A probe may take this many response timeouts.
@@ -93,6 +96,7 @@ impl Backlog {
 struct Watched {
     link: Arc<Link>,
     backlogs: [Backlog; ConnectionClass::COUNT],
+    congestion: CongestionDetector,
     /// When this node, and when another node through it, has last needed the link.
     used_at: Option<Instant>,
     requested_at: Option<Instant>,
@@ -138,10 +142,11 @@ fn is_recent(time: Option<Instant>, limit: Duration) -> bool {
 }
 
 impl Watched {
-    fn new(link: Arc<Link>) -> Self {
+    fn new(link: Arc<Link>, timers: RaftTimers) -> Self {
         Self {
             link,
             backlogs: Default::default(),
+            congestion: CongestionDetector::new(timers.ping_timeout()),
             used_at: None,
             requested_at: None,
             progressed_at: None,
@@ -342,11 +347,12 @@ pub(crate) async fn monitor_links(
         let Some(links) = links.upgrade() else { return };
         for link in links.all().into_iter().filter(|link| link.node.is_some()) {
             if watched.get(&link.address).is_none_or(|state| !Arc::ptr_eq(&state.link, &link)) {
-                watched.insert(link.address.clone(), Watched::new(link));
+                watched.insert(link.address.clone(), Watched::new(link, links.timers));
             }
         }
 
         for state in watched.values_mut() {
+            state.congestion.tick(&state.link);
             if let Some(further_relay) = state.next_probe() {
                 let link = Arc::clone(&state.link);
                 let prober = Prober { links: Arc::clone(&links), link, further_relay };
@@ -509,7 +515,6 @@ fn has_answered(probe: &MaybeDone<BoxFuture<'static, bool>>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::timers::RaftTimers;
 
     #[test]
     fn a_member_keeps_its_address_against_its_predecessor() {

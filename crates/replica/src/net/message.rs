@@ -217,6 +217,9 @@ pub(crate) struct PeerHealth {
     /// The responding node has no reliable route to the leader of `term`.
     #[bilrost(6)]
     pub cannot_reach_leader: bool,
+    /// See [`super::Transport::count_congested_links`].
+    #[bilrost(7)]
+    pub congested_link_count: usize,
 }
 
 impl Tagged for PeerHealth {
@@ -865,9 +868,10 @@ mod tests {
             term: 8,
             leader: Some(9),
             cannot_reach_leader: false,
+            congested_link_count: 2,
         };
         vec![
-            layout_row(&health, "0402 0401 0808 0409"),
+            layout_row(&health, "0402 0401 0808 0409 0802"),
             status_row(Ok(Bytes::new()), "00"),
             status_row(Ok(hi()), "00 6869"),
             status_row(Err("hi".to_owned()), "01 6869"),

@@ -9,6 +9,7 @@
 mod append_stream;
 mod catch_up;
 mod commit_notifier;
+mod congestion;
 mod grpc;
 mod heartbeat_acks;
 mod heartbeat_sender;

@@ -6,6 +6,8 @@
 //!    └─ dropped: an unsent call is forgotten, and a sent one is cancelled
 //! ```
 //!
+//! An empty request is a ping. The peer answers it at once; see `congestion`.
+//!
 //! Invariant: a call fails as `Unreachable` only while it is unsent.
 
 use std::collections::BTreeMap;
@@ -26,8 +28,12 @@ use crate::limits::MAX_FORWARDED_CALLS;
 /// A burst (the frames of one write) is full at this size. Later calls stay unsent, and can still
 /// be forgotten.
 const MAX_BURST_BYTES: usize = 256 * 1024;
+/// The calls and responses between two pings have at least this size. So a stream that carries
+/// little costs few pings.
+const BYTES_PER_PING: usize = 64 * 1024;
 
 type Responder = oneshot::Sender<Result<Bytes, TransportError>>;
+pub(super) type PendingResponse = oneshot::Receiver<Result<Bytes, TransportError>>;
 
 /// The caller's end of a stream. Dropping it ends the stream.
 pub(super) struct Multiplexer {
@@ -48,6 +54,7 @@ struct CallsState {
     sent: BTreeMap<u64, Responder>,
     /// Sent calls whose callers are gone, and of which the peer has not been told.
     cancelled: Vec<u64>,
+    bytes_since_ping: usize,
     /// The task that writes the stream, if it waits.
     writer: Option<Waker>,
     /// Why the stream has ended.
@@ -97,6 +104,19 @@ impl Multiplexer {
     pub(super) fn has_ended(&self) -> bool {
         self.calls.state.lock().end.is_some()
     }
+
+    /// Sends a ping behind the present calls, if the stream has carried enough since the last one.
+    pub(super) fn ping_if_due(&self) -> Option<PendingResponse> {
+        let mut state = self.calls.state.lock();
+        if state.end.is_some() || state.bytes_since_ping < BYTES_PER_PING {
+            return None;
+        }
+
+        let (responder, response) = oneshot::channel();
+        state.bytes_since_ping = 0;
+        state.enqueue(CallFrame::default(), responder);
+        Some(response)
+    }
 }
 
 impl Drop for Multiplexer {
@@ -116,12 +136,8 @@ impl Calls {
                 return Err(self.unreachable(reason));
             }
 
-            state.last_id += 1;
-            let id = state.last_id;
-            let frame = CallFrame { id, data, cluster_id, is_cancelled: false };
-            state.unsent.insert(id, (frame, responder));
-            state.wake_writer();
-            PendingCall { calls: self, id }
+            let frame = CallFrame { data, cluster_id, ..CallFrame::default() };
+            PendingCall { calls: self, id: state.enqueue(frame, responder) }
         };
 
         let response = response.await;
@@ -150,7 +166,12 @@ impl Calls {
 
     fn respond(&self, response: CallFrame) {
         let CallFrame { id, data, .. } = response;
-        let responder = self.state.lock().sent.remove(&id);
+        let responder = {
+            let mut state = self.state.lock();
+            state.bytes_since_ping += data.len();
+            state.sent.remove(&id)
+        };
+
         if let Some(responder) = responder {
             // The caller may be going away.
             let _ = responder.send(Ok(data));
@@ -181,6 +202,17 @@ impl Calls {
 }
 
 impl CallsState {
+    /// Gives a request its id, and returns that.
+    fn enqueue(&mut self, frame: CallFrame, responder: Responder) -> u64 {
+        self.last_id += 1;
+        let id = self.last_id;
+        self.bytes_since_ping += frame.data.len();
+
+        self.unsent.insert(id, (CallFrame { id, ..frame }, responder));
+        self.wake_writer();
+        id
+    }
+
     fn wake_writer(&mut self) {
         if let Some(writer) = self.writer.take() {
             writer.wake();
@@ -237,10 +269,14 @@ pub(super) fn serve<F: Future<Output = Bytes> + Send + 'static>(
 
             has_request = true;
             let id = request.id;
-            if !request.is_cancelled {
+            if request.is_cancelled {
+                if let Some(task) = running.remove(&id) {
+                    task.abort();
+                }
+            } else if request.data.is_empty() {
+                return Poll::Ready(Some(CallFrame { id, ..CallFrame::default() }));
+            } else {
                 running.insert(id, tasks.spawn(run(request).map(move |data| (id, data))));
-            } else if let Some(task) = running.remove(&id) {
-                task.abort();
             }
         }
     }))
@@ -253,19 +289,24 @@ fn in_bursts(
 ) -> impl Stream<Item = CallFrame> + Send {
     let bursts = stream::unfold(frames.fuse(), async |mut frames| {
         let first = frames.next().await?;
-        let mut bytes = first.data.len();
+        let mut bytes = size_in_burst(&first);
         let mut burst = vec![first];
 
         yield_now().await;
         while bytes < MAX_BURST_BYTES
             && let Some(Some(frame)) = frames.next().now_or_never()
         {
-            bytes += frame.data.len();
+            bytes += size_in_burst(&frame);
             burst.push(frame);
         }
         Some((stream::iter(burst), frames))
     });
     bursts.flatten()
+}
+
+/// An empty frame counts too, or a flood of pings would never fill a burst.
+const fn size_in_burst(frame: &CallFrame) -> usize {
+    size_of::<CallFrame>() + frame.data.len()
 }
 
 #[cfg(test)]
@@ -310,6 +351,20 @@ mod tests {
         let responses = join_all(requests.iter().map(|data| calls.call(data.clone(), 0))).await;
         assert_eq!(responses.into_iter().flatten().collect::<Vec<_>>(), requests);
         assert_eq!(ended.recv().await, Some(vec![0].into()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_busy_stream_is_pinged_and_a_ping_waits_for_no_running_call() {
+        let (multiplexer, _ended) = connect(pending());
+        let calls = multiplexer.calls();
+        calls.call(vec![1; 100].into(), 0).await.expect("a response");
+        assert!(multiplexer.ping_if_due().is_none());
+
+        let mut slow_call = Box::pin(calls.call(vec![200; BYTES_PER_PING].into(), 0));
+        assert!(slow_call.as_mut().now_or_never().is_none());
+        let ping = multiplexer.ping_if_due().expect("the stream is busy");
+        assert!(matches!(timeout(Duration::from_millis(5), ping).await, Ok(Ok(Ok(_)))));
+        assert!(multiplexer.ping_if_due().is_none());
     }
 
     #[tokio::test(start_paused = true)]
@@ -362,6 +417,14 @@ mod tests {
         let (first, second) = tokio::join!(calls.call(large.clone(), 0), calls.call(large, 0));
         assert!(matches!(first, Err(TransportError::Broken { .. })));
         assert!(matches!(second, Err(TransportError::Unreachable { .. })));
+    }
+
+    #[tokio::test]
+    async fn a_flood_of_pings_is_read_one_burst_at_a_time() {
+        let mut pings = stream::repeat(CallFrame::default()).take(MAX_BURST_BYTES);
+        let responses = serve(pings.by_ref().map(Ok), |_| pending(), pending());
+        assert!(responses.boxed().next().await.is_some());
+        assert!(pings.next().await.is_some(), "all pings were read for the first response");
     }
 
     #[tokio::test]

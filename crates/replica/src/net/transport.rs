@@ -122,6 +122,11 @@ pub trait Transport: Send + Sync + 'static {
         false
     }
 
+    /// The number of links on which forwarded calls have lately queued up or broken off.
+    fn count_congested_links(&self) -> usize {
+        0
+    }
+
     /// Completes when the process at `address` is gone: it has announced its stop, or its
     /// connection has ended and a new one is refused. A hung or unreachable process is not gone.
     fn wait_until_gone(&self, address: &str) -> BoxFuture<'static, ()>;

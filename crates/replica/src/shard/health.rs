@@ -6,7 +6,8 @@
 //!  each tick ─> sick, or without a leader? ─> exchange the health with the voters ─> step down?
 //! ```
 //! A replica is sick if its disk is (see [`crate::disk_monitor`]), or if it applies no committed
-//! entries. Healthy replicas with a leader exchange nothing.
+//! entries. A node with congested links also asks the voters, but only for its readiness. Other
+//! replicas with a leader exchange nothing.
 //!
 //! The healthier majority can elect a leader and commit without the sick replica. Without such a
 //! majority a new leader would gain nothing, so leaders stay when all disks have the same fault.
@@ -31,7 +32,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::{join_all, join3};
 use parking_lot::Mutex;
-use tercet_machine::{Layout as _, Machine};
+use tercet_machine::{Layout as _, Machine, ShardId};
 use tokio::time::Instant;
 
 use super::errors::{Leader, ShardError};
@@ -69,6 +70,8 @@ pub struct ReplicaHealth {
     pub is_stalled: bool,
     /// The replica is sick, and another voter is healthier.
     pub has_healthier_peer: bool,
+    /// A majority of the voters has fewer congested links than this node.
+    pub is_more_congested: bool,
     /// This leader refuses new data; see [`RaftGroup::check_disk_space`].
     pub lacks_space: bool,
 }
@@ -106,6 +109,7 @@ struct Findings {
     /// The last report of a leader that cannot serve calls.
     leader_report: Option<LeaderReport>,
     has_healthier_peer: bool,
+    is_more_congested: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -286,6 +290,7 @@ impl<M: Machine> RaftGroup<M> {
             lacks_entries: state.is_behind(status.committed),
             is_stalled: stall >= state.timers.hanging_after(),
             has_healthier_peer: findings.has_healthier_peer,
+            is_more_congested: findings.is_more_congested,
             lacks_space: status.role == Role::Leader && self.check_known_space().is_err(),
         }
     }
@@ -319,6 +324,7 @@ impl<M: Machine> RaftGroup<M> {
             term: status.term,
             leader: if status.health.is_cut_off { None } else { status.leader },
             cannot_reach_leader: cannot_reach_leader(self),
+            congested_link_count: self.0.transport.count_congested_links(),
         }
     }
 }
@@ -386,8 +392,10 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
         LeaderHealth::Failing
     };
 
+    let congested_link_count = shard.0.transport.count_congested_links();
     let is_in_trouble = is_active(&status)
         && (own != DiskHealth::Healthy
+            || congested_link_count > 0
             || status.health.is_cut_off
             || is_leader_unreachable
             || leader_health != LeaderHealth::Working);
@@ -405,6 +413,7 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
         tracing::warn!(shard = shard.0.id.0, "no majority reaches the leader; electing another");
     }
 
+    compare_congestion(shard, &status, congested_link_count, &peers);
     step_down_if_needed(shard, &status, own, &peers).await;
     own
 }
@@ -458,6 +467,28 @@ fn majority_cannot_reach_leader<M: Machine>(
             && is_better_linked(shard, status, *node)
     });
     agreeing.count() + 1 >= majority(status)
+}
+
+/// Records whether a majority of the voters has fewer congested links.
+///
+/// Congestion can delay their answers, so a silent voter counts as better. But silence alone does
+/// not take out a leader that serves calls, or a congestion of all links would leave no node ready.
+fn compare_congestion<M: Machine>(
+    shard: &RaftGroup<M>,
+    status: &ShardStatus,
+    congested_link_count: usize,
+    peers: &[(u64, PeerHealth)],
+) {
+    let other_voters = status.voters.iter().filter(|node| **node != shard.0.node).count();
+    let better =
+        peers.iter().filter(|(_, peer)| peer.congested_link_count < congested_link_count).count();
+    let silent = other_voters - peers.len();
+
+    let serves_calls = status.role == Role::Leader && status.shard != ShardId::DIRECTORY;
+    let mut findings = shard.0.health.findings.lock();
+    let does_silence_count = !serves_calls || findings.is_more_congested;
+    let better = if does_silence_count { better + silent } else { better };
+    findings.is_more_congested = congested_link_count > 0 && better >= majority(status);
 }
 
 /// Compares this replica's health, `own`, with that of its peers. If it is too sick or is drained,

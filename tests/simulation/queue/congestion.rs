@@ -1,0 +1,179 @@
+//! A node whose links cannot carry its clients' calls leaves the load balancer, unless the others
+//! are no better.
+
+use std::cell::RefCell;
+use std::ops::Range;
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::balancer::Balancer;
+use super::history::{Call, Outcome};
+use super::maintenance::{QUEUE, SECOND, run, send, voters};
+use super::sdk::Sdk;
+use crate::harness::cluster::Cluster;
+use crate::harness::nemesis::{Fault, Links};
+use crate::harness::system_calls::now;
+
+/// Together they send nine times as much as a throttled link carries.
+const CLIENTS: usize = 9;
+const BODY_BYTES: usize = 50_000;
+const SEND_PAUSE: Duration = Duration::from_millis(500);
+/// The default of most SDKs.
+const MAX_ATTEMPTS: u32 = 3;
+
+/// Sends through a load balancer while `scenario` runs. Returns its result, and the sends that have
+/// ended.
+async fn with_load<T>(cluster: &Cluster, scenario: impl Future<Output = T>) -> (T, Vec<Call>) {
+    let balancer = Balancer::new(&cluster.plan);
+    let sends = RefCell::new(Vec::new());
+    let clients = (0..CLIENTS).map(async |_| {
+        let sdk = Sdk::new(&balancer, MAX_ATTEMPTS);
+        loop {
+            sleep(SEND_PAUSE).await;
+            let parameters = json!({"MessageBody": "x".repeat(BODY_BYTES)});
+            let reply = sdk.sqs("SendMessage", QUEUE, parameters).await;
+            sends.borrow_mut().push(reply.call);
+        }
+    });
+
+    let result = tokio::select! {
+        _ = join(balancer.check_nodes(), join_all(clients)) => unreachable!("neither ends"),
+        result = scenario => result,
+    };
+    (result, sends.take())
+}
+
+async fn unready_nodes(cluster: &Cluster) -> Vec<u64> {
+    let mut nodes = Vec::new();
+    for node in cluster.plan.node_ids() {
+        if cluster.check_ready(node).await.is_err() {
+            nodes.push(node);
+        }
+    }
+    nodes
+}
+
+async fn assert_no_congestion(cluster: &Cluster) {
+    for status in cluster.status().await.responding() {
+        assert_eq!(status.congested_links, [""; 0], "on node {}", status.node);
+    }
+}
+
+fn throttle_all_links(cluster: &Cluster, node: u64) {
+    let others = cluster.plan.node_ids().filter(|other| *other != node).collect();
+    cluster.inject(Fault::Links(Links::throttled(vec![node], others)));
+}
+
+/// Throttles the links of `node`. Returns the time in which the load balancer has left it out.
+async fn congest(cluster: &Cluster, node: u64) -> Range<Duration> {
+    sleep(2 * SECOND).await;
+    throttle_all_links(cluster, node);
+
+    let began = now();
+    while cluster.check_ready(node).await.is_ok() {
+        assert!(now() - began < 15 * SECOND, "node {node} stays ready");
+        sleep(SECOND / 2).await;
+    }
+    let reasons = cluster.status().await.health().reason_lines().join("\n");
+    assert!(reasons.contains(&format!("node {node} has a congested link")), "{reasons}");
+
+    // The load balancer needs two checks.
+    sleep(3 * SECOND).await;
+    let left_at = now();
+    sleep(15 * SECOND).await;
+    assert_eq!(unready_nodes(cluster).await, [node]);
+    left_at..now()
+}
+
+async fn check_that_clients_avoid(cluster: &Cluster, node: u64) {
+    let (period, mut sends) = with_load(cluster, congest(cluster, node)).await;
+
+    sends.retain(|send| period.contains(&send.began));
+    assert!(sends.len() > 20 * CLIENTS, "only {} sends", sends.len());
+    for send in sends {
+        assert!(send.outcome == Outcome::Applied && send.ended - send.began < SECOND, "{send:?}");
+    }
+
+    cluster.heal_all();
+    cluster.wait_until_healthy().await.expect("the congestion is forgotten");
+    assert_eq!(unready_nodes(cluster).await, [0; 0]);
+}
+
+#[test]
+fn clients_avoid_a_follower_with_congested_links() {
+    // With three shards, it leads an idle one.
+    for shards in [1, 3] {
+        run(3, shards, async |cluster| {
+            let [_, follower, _] = voters(cluster, 1).await;
+            check_that_clients_avoid(cluster, follower).await;
+        });
+    }
+}
+
+#[test]
+fn clients_avoid_a_node_with_congested_links_that_only_forwards() {
+    run(5, 1, async |cluster| {
+        let voters = voters(cluster, 1).await;
+        let node = cluster.plan.node_ids().rfind(|node| !voters.contains(node));
+        check_that_clients_avoid(cluster, node.expect("five nodes")).await;
+    });
+}
+
+#[test]
+fn congestion_on_all_links_never_takes_out_all_nodes() {
+    run(3, 3, async |cluster| {
+        throttle_all_links(cluster, 1);
+        cluster.inject(Fault::Links(Links::throttled(vec![2], vec![3])));
+
+        let watch = async {
+            for _ in 0..30 {
+                sleep(SECOND).await;
+                let checks = join_all(cluster.plan.node_ids().map(|it| cluster.check_ready(it)));
+                let mut reasons: Vec<_> =
+                    checks.await.into_iter().filter_map(Result::err).collect();
+                reasons.retain(|reason| reason.contains("congested"));
+                assert!(reasons.len() < 3, "{reasons:?}");
+            }
+        };
+        with_load(cluster, watch).await;
+
+        let status = cluster.status().await;
+        let congested = status.responding().filter(|node| !node.congested_links.is_empty());
+        assert!(congested.count() >= 2, "the load has not congested the links");
+    });
+}
+
+#[test]
+fn a_short_burst_is_not_taken_for_congestion() {
+    run(3, 1, async |cluster| {
+        let [_, follower, _] = voters(cluster, 1).await;
+        throttle_all_links(cluster, follower);
+
+        // The link needs two seconds for these.
+        let sends = join_all((0..20).map(|_| send(follower, QUEUE, 10_000))).await;
+        assert!(sends.iter().all(Result::is_ok), "{sends:?}");
+        sleep(SECOND).await;
+        assert_no_congestion(cluster).await;
+    });
+}
+
+#[test]
+fn a_leader_that_hangs_once_is_not_taken_for_congestion() {
+    for pause in [SECOND, 3 * SECOND, 10 * SECOND] {
+        run(3, 1, async move |cluster| {
+            let [leader, ..] = voters(cluster, 1).await;
+            let hang = async {
+                sleep(2 * SECOND).await;
+                cluster.inject(Fault::Paused { node: leader });
+                sleep(pause).await;
+                cluster.heal_all();
+                sleep(5 * SECOND).await;
+            };
+            with_load(cluster, hang).await;
+            assert_no_congestion(cluster).await;
+        });
+    }
+}
