@@ -74,6 +74,22 @@ pub async fn fetch_statuses(nodes: &[NodeEntry]) -> Vec<NodeView> {
     views_of(nodes, join_all(nodes.iter().map(fetch_status)).await)
 }
 
+/// As [`fetch_statuses`], but after a wait for a silent node it asks the others again. They may
+/// have elected a leader in its place meanwhile.
+pub(crate) async fn fetch_fresh_statuses(nodes: &[NodeEntry]) -> Vec<NodeView> {
+    let began = Instant::now();
+    let replies = join_all(nodes.iter().map(fetch_status)).await;
+    if began.elapsed() < STATUS_TIMEOUT {
+        return views_of(nodes, replies);
+    }
+
+    let fresh = nodes.iter().zip(replies).map(async |(entry, reply)| {
+        let first = reply?;
+        Ok(fetch_status(entry).await.unwrap_or(first))
+    });
+    views_of(nodes, join_all(fresh).await)
+}
+
 /// Fetches the status of every node, and gives a silent one [`DOWN_AFTER`] to respond. An overload
 /// stalls nodes for seconds, and that is when an operator needs the commands.
 ///

@@ -56,8 +56,8 @@ impl ClusterView {
     /// Fetches the status of every node.
     pub(crate) async fn fetch(cluster: &ClusterFile) -> Self {
         let (queue, app) = join(
-            admin::fetch_statuses(cluster.of(NodeKind::Queue)),
-            admin::fetch_statuses(cluster.of(NodeKind::App)),
+            admin::fetch_fresh_statuses(cluster.of(NodeKind::Queue)),
+            admin::fetch_fresh_statuses(cluster.of(NodeKind::App)),
         )
         .await;
         let queues = fetch_queues(cluster.of(NodeKind::Queue), &queue).await;
