@@ -18,7 +18,7 @@ use tercet_cli::output::{BAD, GOOD, Output, Progress, Record, WARNING, note, out
 use tercet_cli::target::CommonOptions;
 use tercet_cli::{admin, connection};
 use tercet_proto::credentials::Authorized;
-use tercet_proto::outcome::{OUTCOME, Outcome, outcome_of};
+use tercet_proto::outcome::{Outcome, outcome_of};
 use tokio::time::{Instant, sleep};
 use tonic::{Response, Status};
 
@@ -78,17 +78,24 @@ async fn fetch_and_compare(
     Ok((reply, is_complete))
 }
 
-/// An election interrupts the audit on every node. So while some node answers with a failure, they
-/// are all tried again, for up to [`CALL_TIMEOUT`] after the first such answer.
+/// An election interrupts the audit on every node. So those that respond are all tried again, for
+/// up to [`CALL_TIMEOUT`] after the first failure.
 async fn audit_with_retries(nodes: &[NodeEntry], args: AuditArgs) -> Result<AuditReply, Error> {
     let mut deadline = None;
     loop {
-        // A node that hangs would delay the audit for a minute, so it is tried last.
-        let mut ordered: Vec<_> = nodes.iter().zip(admin::fetch_statuses(nodes).await).collect();
-        ordered.sort_by_key(|(_, view)| view.reply.is_err());
+        // A node that hangs would delay the audit for a minute, so it is left out.
+        let mut views = admin::fetch_statuses(nodes).await;
+        if views.iter().all(|view| view.reply.is_err()) {
+            views = admin::wait_for_statuses(nodes).await;
+        }
 
-        let mut failures = Vec::new();
-        for (node, _) in ordered {
+        let mut reasons = Vec::new();
+        for (node, view) in nodes.iter().zip(&views) {
+            if let Err(error) = &view.reply {
+                reasons.push(format!("node {}: {error}", node.node));
+                continue;
+            }
+
             let status = match audit_on(connection::authorized(&node.grpc)?, args).await {
                 Ok(reply) => return Ok(reply),
                 Err(status) => status,
@@ -96,19 +103,18 @@ async fn audit_with_retries(nodes: &[NodeEntry], args: AuditArgs) -> Result<Audi
             if matches!(outcome_of(&status), Outcome::Refused { .. }) {
                 return Err(Error::status("audit")(status));
             }
-            if is_answer(&status) {
-                deadline.get_or_insert_with(|| Instant::now() + CALL_TIMEOUT);
-            }
-            failures.push(status);
+            deadline.get_or_insert_with(|| Instant::now() + CALL_TIMEOUT);
+            reasons.push(format!("node {}: {}", node.node, status.message()));
+        }
+        if reasons.is_empty() {
+            return Err(Error::NoApp);
         }
 
-        // An answer says more than a failed connection.
-        let failure = failures.into_iter().max_by_key(is_answer).ok_or(Error::NoApp)?;
-        if !is_answer(&failure) || deadline.is_none_or(|deadline| Instant::now() >= deadline) {
-            return Err(Error::status("audit")(failure));
+        let reasons = reasons.join("; ");
+        if deadline.is_none_or(|deadline| Instant::now() >= deadline) {
+            return Err(Error::call("audit")(format!("{reasons}; see: tercet cluster status")));
         }
-
-        note(&format!("{}; trying again", failure.message()));
+        note(&format!("{reasons}; trying again"));
         sleep(RETRY_PAUSE).await;
     }
 }
@@ -121,11 +127,6 @@ async fn audit_on(channel: Authorized, args: AuditArgs) -> Result<AuditReply, St
         async move { client.audit(request).await }
     };
     follow(call, |reply| Some(reply)).await
-}
-
-/// Whether a failure comes from a node, and not from the connection to it.
-fn is_answer(status: &Status) -> bool {
-    status.metadata().contains_key(OUTCOME)
 }
 
 /// Repeats a call with the number of its job until the audit has ended, and shows the progress.
@@ -218,11 +219,14 @@ fn evaluate_replicas(hashes: &BTreeMap<u32, ShardHashes>) -> (bool, String) {
         return (false, violations.join("; "));
     }
 
-    let equal_shards = hashes.len() - skipped.len();
-    let mut text = format!("{equal_shards} of {} shards are equal on all replicas", hashes.len());
-    if let Some(first) = skipped.first() {
-        text += &format!("; {first}");
-    }
+    let total = hashes.len();
+    let text = match skipped.first() {
+        None => format!("{total} of {total} shards are equal on all replicas"),
+        Some(first) => {
+            let count = skipped.len();
+            format!("no difference found, but {count} of {total} shards are in doubt: {first}")
+        }
+    };
     (true, text)
 }
 
@@ -288,7 +292,7 @@ mod tests {
         let down = || ReplicaHash::Unreachable("down".to_owned());
         let table = [
             (vec![hash(1), hash(1), hash(1)], true, "1 of 1 shards are equal"),
-            (vec![hash(1), late(), hash(1)], true, "0 of 1 shards are equal"),
+            (vec![hash(1), late(), hash(1)], true, "1 of 1 shards are in doubt"),
             (vec![hash(1), hash(1), down()], true, "not fully compared: node a3: down"),
             (vec![hash(1), hash(2), hash(1)], false, "shard 1: a1 and a2 differ at index 5"),
             (vec![hash(1), down(), down()], false, "shard 1: only 1 replicas respond"),

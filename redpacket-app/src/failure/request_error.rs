@@ -24,8 +24,8 @@ tercet_machine::refusals! {
     HoldUnknown = 8, "hold not found";
     /// The hold was posted or voided, or has expired.
     HoldEnded = 9, "the hold has ended";
-    /// The first 16 bits of an id are not the number of a set.
-    SetUnknown = 10, "the id names no set: its first 16 bits must be the number of one";
+    /// No set has this number, which is given by itself or as the first 16 bits of an id.
+    SetUnknown = 10, "there is no such set; in an id, the first 16 bits are the set's number";
     /// The request cannot be parsed.
     BadForm = 20, "the request is malformed";
     /// The body exceeds the limit.

@@ -1,9 +1,9 @@
-//! `redpacket-app audit` while the sets elect their leaders.
+//! `redpacket-app audit` while nodes are down or hang.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Command, Stdio};
 
-use tercet_tests::local::{LocalCluster, binary};
+use tercet_tests::local::{LocalCluster, binary, output_text};
 
 use crate::fixtures::KillOnDrop;
 
@@ -28,4 +28,24 @@ fn an_audit_outlasts_a_short_loss_of_the_majority() {
     cluster.run_ok(&["dev", "start", "a2"]);
     stderr.read_to_string(&mut notes).expect("read the rest");
     assert!(audit.0.wait().expect("it ends").success(), "{notes}");
+}
+
+#[test]
+fn an_audit_names_the_nodes_that_hang_and_does_not_wait_for_them() {
+    let cluster = LocalCluster::start_with_app();
+    for node in ["a1", "a2"] {
+        cluster.run_ok(&["dev", "kill", node, "--signal", "STOP"]);
+    }
+
+    let audit = cluster.run(&["audit"]);
+    for node in ["a1", "a2"] {
+        cluster.run_ok(&["dev", "kill", node, "--signal", "9"]);
+    }
+
+    let text = output_text(&audit);
+    assert!(!audit.status.success(), "{text}");
+    // A wait for them would have used up the time for retries.
+    for expected in ["node a1: no response", "node a2: no response", "trying again"] {
+        assert!(text.contains(expected), "{expected}: {text}");
+    }
 }

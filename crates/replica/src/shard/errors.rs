@@ -44,8 +44,9 @@ pub enum ProposeError {
 /// Why a read failed. Reads change nothing, so they can always be retried.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// This node is not the leader, or cannot confirm that it still is.
-    #[error("this node does not lead the shard{}", leader_text(.leader.as_ref()))]
+    /// This node is not the leader, or cannot confirm that it still is. For a read that any member
+    /// may serve, the leader has not answered, or this replica has not caught up with it.
+    #[error("this node is not in step with a working leader of the shard")]
     NotLeader {
         /// The leader, if one is known.
         leader: Option<Leader>,
