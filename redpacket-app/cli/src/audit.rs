@@ -1,7 +1,7 @@
 //! `redpacket-app audit`: checks that the books of the payment server are consistent. One of its
 //! nodes (an app node) checks the numbered accounting invariants. That node cannot see the other
-//! replicas. So with `--full` this command also compares the replicas of each shard, and adds the
-//! result.
+//! replicas. So with `--full` this command also compares the replicas of each shard, as one more
+//! invariant.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use clap::Args;
 use redpacket_proto::admin::v1::audits_client::AuditsClient;
 use redpacket_proto::admin::v1::{AuditItem, AuditReply, AuditRequest};
 use serde_json::Value;
-use tercet_admin::replica_check::{self, ReplicaHash, ShardHashes};
+use tercet_admin::replica_check::{self, ShardHashes};
 use tercet_cli::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use tercet_cli::error::Error;
 use tercet_cli::limits::{AUDIT_TIMEOUT, CALL_TIMEOUT};
@@ -24,20 +24,31 @@ use tonic::{Response, Status};
 
 use crate::money::WithMoney as _;
 
-/// The number of the invariant that all replicas of a shard are equal.
-const REPLICAS_EQUAL_INVARIANT: u32 = 12;
+/// The number of the invariant that all replicas of a shard are equal. It follows the server's own.
+const REPLICAS_EQUAL_INVARIANT: u32 = 13;
 /// The pause before the nodes are tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Options of `redpacket-app audit`.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct AuditArgs {
-    /// Read everything instead of continuing from the last audit, and compare the replicas.
+    /// Read everything instead of continuing from the last audit, and compare the replicas. Exits
+    /// with 3 if not all of them could be compared.
     #[arg(long)]
     full: bool,
-    /// Audit only this set, for example while another one is down.
+    /// Audit only this set, for example while another one is down. Its payments are compared only
+    /// with the sets that answer.
     #[arg(long)]
     set: Option<u16>,
+}
+
+/// The result of the comparison of the replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Comparison {
+    Equal,
+    Different,
+    /// No difference was found, but some replicas were not compared.
+    Incomplete,
 }
 
 /// Whether an audit passed. An audit without items has checked nothing, so it has not passed.
@@ -46,36 +57,53 @@ pub fn audit_passed(reply: &AuditReply) -> bool {
     reply.ok && !reply.items.is_empty() && reply.items.iter().all(|item| item.ok)
 }
 
-/// Runs an audit and prints it. Returns `true` if it found no broken invariant.
+/// Runs an audit and prints it. Returns whether all invariants hold, and fails if that is unknown.
 pub(crate) async fn run(options: &CommonOptions, args: AuditArgs) -> Result<bool, Error> {
-    let (reply, is_complete) = fetch_and_compare(&options.cluster.nodes().await?, args).await?;
-    out(&render(options.output, &reply, is_complete));
-    Ok(audit_passed(&reply))
+    let (reply, comparison) = fetch_and_compare(&options.cluster.nodes().await?, args).await?;
+    out(&render(options.output, &reply, comparison, args.set));
+
+    verdict(&reply, comparison).ok_or_else(|| {
+        Error::Other("not all replicas were compared; see: tercet cluster status".to_owned())
+    })
+}
+
+/// Whether all invariants hold. `None` if that is unknown.
+fn verdict(reply: &AuditReply, comparison: Option<Comparison>) -> Option<bool> {
+    let has_passed = audit_passed(reply);
+    if has_passed && comparison == Some(Comparison::Incomplete) {
+        return None;
+    }
+    Some(has_passed)
 }
 
 /// Runs a full audit on the first app node that answers, and adds the comparison of the replicas.
 /// Fails if no app node answers, or if the audit still fails after half a minute. It can pass
-/// although some replicas were not compared.
+/// although some replicas were not compared, so that a benchmark can check a cluster with faults.
 pub async fn fetch(cluster: &ClusterFile) -> Result<AuditReply, Error> {
-    let (reply, _is_complete) =
+    let (reply, _comparison) =
         fetch_and_compare(cluster, AuditArgs { full: true, set: None }).await?;
     Ok(reply)
 }
 
-/// As [`fetch`]. Also returns `false` if a comparison of the replicas was incomplete.
+/// As [`fetch`]. Only a full audit has a comparison.
 async fn fetch_and_compare(
     cluster: &ClusterFile,
     args: AuditArgs,
-) -> Result<(AuditReply, bool), Error> {
+) -> Result<(AuditReply, Option<Comparison>), Error> {
     let nodes = cluster.of(NodeKind::App);
     let mut reply = audit_with_retries(nodes, args).await?;
     if !args.full {
-        return Ok((reply, true));
+        return Ok((reply, None));
     }
 
-    let (item, is_complete) = compare_replicas(nodes, args.set).await;
-    merge_item(&mut reply, item);
-    Ok((reply, is_complete))
+    let (comparison, detail) = match fetch_hashes(nodes, args.set).await {
+        Ok(hashes) => compare_replicas(&hashes),
+        Err(error) if audit_passed(&reply) => return Err(error),
+        // A broken invariant is shown in any case.
+        Err(error) => (Comparison::Incomplete, error.to_string()),
+    };
+    add_comparison(&mut reply, comparison, detail);
+    Ok((reply, Some(comparison)))
 }
 
 /// An election interrupts the audit on every node. So those that respond are all tried again, for
@@ -147,35 +175,15 @@ pub(crate) async fn follow<R, F: Future<Output = Result<Response<R>, Status>>>(
     }
 }
 
-/// Merges a result into the invariant of the same number.
-fn merge_item(reply: &mut AuditReply, replicas: AuditItem) {
-    reply.ok &= replicas.ok;
-    match reply.items.iter_mut().find(|item| item.number == replicas.number) {
-        Some(item) => {
-            item.ok &= replicas.ok;
-            let details = [item.detail.as_str(), replicas.detail.as_str()].into_iter();
-            let details = details.filter(|detail| !detail.is_empty()).collect::<Vec<_>>();
-            item.detail = details.join("; ");
-        }
-        None => reply.items.push(replicas),
-    }
-}
-
-/// The result of the comparison, for one set or all shards, and whether every replica was compared.
-async fn compare_replicas(nodes: &[NodeEntry], set: Option<u16>) -> (AuditItem, bool) {
-    let hashes = fetch_hashes(nodes, set).await;
-    let is_complete = hashes.as_ref().is_ok_and(|hashes| {
-        !hashes.is_empty() && hashes.values().all(|replicas| replicas.missing().is_none())
-    });
-    let (ok, detail) = match hashes {
-        Ok(hashes) => evaluate_replicas(&hashes),
-        Err(reason) => (false, format!("no replica responds: {reason}")),
-    };
-
+fn add_comparison(reply: &mut AuditReply, comparison: Comparison, detail: String) {
     let name = "the replicas of each shard are equal".to_owned();
-    (AuditItem { number: REPLICAS_EQUAL_INVARIANT, name, ok, detail }, is_complete)
+    let ok = comparison != Comparison::Different;
+
+    reply.ok &= ok;
+    reply.items.push(AuditItem { number: REPLICAS_EQUAL_INVARIANT, name, ok, detail });
 }
 
+/// The hashes of the shards of one set, or of all shards.
 async fn fetch_hashes(
     nodes: &[NodeEntry],
     set: Option<u16>,
@@ -191,49 +199,42 @@ async fn fetch_hashes(
     Ok(hashes)
 }
 
-/// Whether the compared replicas are equal and a majority of each shard responds, and a text with
-/// the details.
-fn evaluate_replicas(hashes: &BTreeMap<u32, ShardHashes>) -> (bool, String) {
-    let mut violations = Vec::new();
-    let mut skipped = Vec::new();
+/// Returns the result, and a text with the details.
+fn compare_replicas(hashes: &BTreeMap<u32, ShardHashes>) -> (Comparison, String) {
+    let mut differences = Vec::new();
+    let mut gaps = Vec::new();
     for (shard, replicas) in hashes {
         if let Some((first, other)) = replicas.difference() {
             let index = replicas.index;
-            violations.push(format!("shard {shard}: {first} and {other} differ at index {index}"));
-        }
-        let answers = replicas.replicas.values();
-        let responding =
-            answers.filter(|answer| !matches!(answer, ReplicaHash::Unreachable(_))).count();
-        if responding <= replicas.replicas.len() / 2 {
-            violations.push(format!("shard {shard}: only {responding} replicas respond"));
+            differences.push(format!("shard {shard}: {first} and {other} differ at index {index}"));
         }
         if let Some(reason) = replicas.missing() {
-            skipped.push(format!("shard {shard} was not fully compared: {reason}"));
+            gaps.push(format!("shard {shard}: {reason}"));
         }
-    }
-
-    if hashes.is_empty() {
-        violations.push("no replica responds".to_owned());
-    }
-    if !violations.is_empty() {
-        return (false, violations.join("; "));
     }
 
     let total = hashes.len();
-    let text = match skipped.first() {
-        None => format!("{total} of {total} shards are equal on all replicas"),
-        Some(first) => {
-            let count = skipped.len();
-            format!("no difference found, but {count} of {total} shards are in doubt: {first}")
-        }
-    };
-    (true, text)
+    if !differences.is_empty() {
+        (Comparison::Different, differences.join("; "))
+    } else if let Some(first) = gaps.first() {
+        let count = gaps.len();
+        let text = format!("{count} of {total} shards were not fully compared, such as {first}");
+        (Comparison::Incomplete, text)
+    } else if total == 0 {
+        (Comparison::Incomplete, "no replica responds".to_owned())
+    } else {
+        (Comparison::Equal, format!("{total} of {total} shards are equal on all replicas"))
+    }
 }
 
-/// An audit as text or JSON. `is_complete` is false if some replicas were not compared.
-fn render(output: Output, reply: &AuditReply, is_complete: bool) -> String {
-    let items: Vec<Record> =
-        reply.items.iter().map(|item| item_record(item, is_complete)).collect();
+/// An audit of one set, or of all, as text or JSON.
+fn render(
+    output: Output,
+    reply: &AuditReply,
+    comparison: Option<Comparison>,
+    set: Option<u16>,
+) -> String {
+    let items: Vec<Record> = reply.items.iter().map(|item| item_record(item, comparison)).collect();
     let totals = Record::default()
         .with("packets", reply.packets)
         .with_money("paid_in", reply.fen_in)
@@ -244,36 +245,48 @@ fn render(output: Output, reply: &AuditReply, is_complete: bool) -> String {
 
     if output == Output::Json {
         let mut json = totals.json();
-        json["ok"] = audit_passed(reply).into();
+        json["ok"] = verdict(reply, comparison).into();
         json["items"] = items.iter().map(Record::json).collect::<Value>();
-        json["complete"] = is_complete.into();
         return json.to_string();
     }
 
-    let broken = reply.items.iter().filter(|item| !item.ok).count();
-    let total = reply.items.len();
-    let headline = if !audit_passed(reply) {
-        format!("{BAD}NOT OK{BAD:#}: {broken} of {total} invariants are broken")
-    } else if is_complete {
-        format!("{GOOD}ok{GOOD:#}: all {total} invariants hold")
-    } else {
-        let intact = total - 1;
-        format!(
-            "{WARNING}ok{WARNING:#}: {intact} of {total} invariants hold; invariant \
-             {REPLICAS_EQUAL_INVARIANT} is unknown, because not all replicas were compared"
-        )
-    };
+    let headline = headline(reply, comparison, set);
     format!("{headline}\n\n{}\n\n{}", output.table(&items), output.table(&[totals]))
 }
 
-fn item_record(item: &AuditItem, is_complete: bool) -> Record {
-    let (ok, text) = if !item.ok {
-        (Some(false), "NO")
-    } else if is_complete || item.number != REPLICAS_EQUAL_INVARIANT {
+fn headline(reply: &AuditReply, comparison: Option<Comparison>, set: Option<u16>) -> String {
+    let total = reply.items.len();
+    if !audit_passed(reply) {
+        let broken = reply.items.iter().filter(|item| !item.ok).count();
+        return format!("{BAD}NOT OK{BAD:#}: {broken} of {total} invariants are broken");
+    }
+
+    let scope = set.map(|set| format!(" within set {set}")).unwrap_or_default();
+    match comparison {
+        None => format!(
+            "{GOOD}ok{GOOD:#}: the ledger's {total} invariants hold{scope}; the replicas were not \
+             compared, which --full does"
+        ),
+        Some(Comparison::Incomplete) => format!(
+            "{WARNING}incomplete{WARNING:#}: {} of {total} invariants hold{scope}, and invariant \
+             {REPLICAS_EQUAL_INVARIANT} is unknown",
+            total - 1
+        ),
+        Some(_) => format!("{GOOD}ok{GOOD:#}: all {total} invariants hold{scope}"),
+    }
+}
+
+fn item_record(item: &AuditItem, comparison: Option<Comparison>) -> Record {
+    let is_unknown =
+        item.number == REPLICAS_EQUAL_INVARIANT && comparison == Some(Comparison::Incomplete);
+    let (ok, text) = if is_unknown {
+        (None, "unknown")
+    } else if item.ok {
         (Some(true), "yes")
     } else {
-        (None, "unknown")
+        (Some(false), "NO")
     };
+
     Record::default()
         .with("number", item.number)
         .with_text("ok", ok, text)
@@ -283,62 +296,55 @@ fn item_record(item: &AuditItem, is_complete: bool) -> Record {
 
 #[cfg(test)]
 mod tests {
+    use tercet_admin::replica_check::ReplicaHash;
+
+    use super::Comparison::{Different, Equal, Incomplete};
     use super::*;
 
     #[test]
-    fn replicas_that_differ_or_are_too_few_break_the_invariant() {
+    fn replicas_are_equal_only_if_all_were_compared() {
         let hash = |byte: u8| ReplicaHash::Hash(vec![byte; 32].into());
         let late = || ReplicaHash::NotCompared("late".to_owned());
         let down = || ReplicaHash::Unreachable("down".to_owned());
         let table = [
-            (vec![hash(1), hash(1), hash(1)], true, "1 of 1 shards are equal"),
-            (vec![hash(1), late(), hash(1)], true, "1 of 1 shards are in doubt"),
-            (vec![hash(1), hash(1), down()], true, "not fully compared: node a3: down"),
-            (vec![hash(1), hash(2), hash(1)], false, "shard 1: a1 and a2 differ at index 5"),
-            (vec![hash(1), down(), down()], false, "shard 1: only 1 replicas respond"),
+            ([hash(1), hash(1), hash(1)], Equal, "1 of 1 shards are equal"),
+            ([hash(1), late(), hash(1)], Incomplete, "1 of 1 shards were not fully compared"),
+            ([hash(1), hash(1), down()], Incomplete, "shard 1: node a3: down"),
+            ([hash(1), hash(2), down()], Different, "shard 1: a1 and a2 differ at index 5"),
         ];
-        for (answers, ok, text) in table {
-            let answers = (1..).map(|node: u32| format!("a{node}")).zip(answers).collect();
-            let (is_ok, detail) = evaluate_replicas(&BTreeMap::from([(
-                1,
-                ShardHashes { index: 5, replicas: answers },
-            )]));
-            assert!(is_ok == ok && detail.contains(text), "{text}: {detail}");
+        for (answers, expected, text) in table {
+            let replicas = (1..).map(|node: u32| format!("a{node}")).zip(answers).collect();
+            let hashes = BTreeMap::from([(1, ShardHashes { index: 5, replicas })]);
+            let (comparison, detail) = compare_replicas(&hashes);
+            assert!(comparison == expected && detail.contains(text), "{text}: {detail}");
         }
-        assert!(!evaluate_replicas(&BTreeMap::new()).0);
+        assert_eq!(compare_replicas(&BTreeMap::new()).0, Incomplete);
     }
 
     #[test]
-    fn unequal_replicas_fail_an_audit_that_passed_otherwise() {
-        let item = |ok| AuditItem {
-            number: REPLICAS_EQUAL_INVARIANT,
-            name: String::new(),
-            ok,
-            detail: String::new(),
-        };
-        for (items, ok) in [(vec![item(true)], false), (vec![], false), (vec![item(true)], true)] {
-            let mut reply = AuditReply { ok: true, items, ..AuditReply::default() };
-            merge_item(&mut reply, item(ok));
-            assert_eq!((audit_passed(&reply), reply.items.len()), (ok, 1));
-        }
-    }
+    fn the_text_and_the_json_say_no_more_than_was_checked() {
+        // Whether the server's invariant holds, the comparison, the verdict, and the headline.
+        let table = [
+            (true, None, Some(true), "1 invariants hold; the replicas were not compared"),
+            (true, Some(Equal), Some(true), "all 2 invariants hold"),
+            (true, Some(Different), Some(false), "1 of 2 invariants are broken"),
+            (true, Some(Incomplete), None, "1 of 2 invariants hold"),
+            (false, Some(Incomplete), Some(false), "1 of 2 invariants are broken"),
+        ];
+        for (ok, comparison, expected, headline) in table {
+            let items = vec![AuditItem { number: 1, ok, ..AuditItem::default() }];
+            let mut reply = AuditReply { ok, items, ..AuditReply::default() };
+            if let Some(comparison) = comparison {
+                add_comparison(&mut reply, comparison, String::new());
+            }
 
-    #[test]
-    fn replicas_that_were_not_compared_are_not_shown_as_equal() {
-        let item = |number| AuditItem { number, ok: true, ..AuditItem::default() };
-        let items = vec![item(1), item(REPLICAS_EQUAL_INVARIANT)];
-        let reply = AuditReply { ok: true, items, ..AuditReply::default() };
-        for (is_complete, headline, replicas_ok) in [
-            (true, "all 2 invariants hold", Value::Bool(true)),
-            (false, "1 of 2 invariants hold", Value::Null),
-        ] {
-            let text = render(Output::Text, &reply, is_complete);
+            let text = render(Output::Text, &reply, comparison, None);
             assert!(text.contains(headline), "{text}");
-            let json = render(Output::Json, &reply, is_complete);
+            assert_eq!(text.contains("unknown"), comparison == Some(Incomplete), "{text}");
+
+            let json = render(Output::Json, &reply, comparison, None);
             let json: Value = serde_json::from_str(&json).expect("valid JSON");
-            assert_eq!(json["complete"], is_complete);
-            assert_eq!(json["items"][0]["ok"], true);
-            assert_eq!(json["items"][1]["ok"], replicas_ok);
+            assert_eq!(json["ok"], Value::from(expected), "{headline}");
         }
     }
 }

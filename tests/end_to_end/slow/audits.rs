@@ -49,3 +49,20 @@ fn an_audit_names_the_nodes_that_hang_and_does_not_wait_for_them() {
         assert!(text.contains(expected), "{expected}: {text}");
     }
 }
+
+#[test]
+fn a_full_audit_does_not_pass_without_all_replicas() {
+    let cluster = LocalCluster::start_with_app();
+    cluster.wait_until_healthy();
+    let complete = cluster.run_ok(&["audit", "--full"]);
+    assert!(complete.contains("all 13 invariants hold"), "{complete}");
+
+    cluster.run_ok(&["dev", "kill", "a3"]);
+    let incomplete = cluster.run(&["audit", "--full"]);
+    let text = output_text(&incomplete);
+    assert_eq!(incomplete.status.code(), Some(3), "{text}");
+    assert!(text.contains("12 of 13 invariants hold") && text.contains("node a3"), "{text}");
+
+    let plain = cluster.run_ok(&["audit"]);
+    assert!(plain.contains("the replicas were not compared"), "{plain}");
+}

@@ -186,7 +186,7 @@ async fn published_journal_has_no_gap_across_a_leader_failover() {
     let text = String::from_utf8_lossy(&audit.stdout).into_owned();
     assert!(audit.status.success(), "{text}");
     let audit: Value = serde_json::from_str(&text).expect("parse JSON");
-    assert_eq!(audit["items"].as_array().map(Vec::len), Some(12), "{audit}");
+    assert_eq!(audit["items"].as_array().map(Vec::len), Some(13), "{audit}");
     // This command lists the credits that an account could not accept. It only has to succeed.
     cluster.run_ok(&["ledger", "suspense", "list"]);
     check_account_commands(&cluster, &postings[&1]);

@@ -579,7 +579,8 @@ async fn a_set_that_is_down_stops_only_its_own_users_and_packets() {
     {
         assert_eq!(error["outcome"], "not-applied", "{error}");
     }
-    run(&cluster, &["audit", "--set", "1"]);
+    let audit = run(&cluster, &["audit", "--set", "1"]);
+    assert!(audit.contains("invariants hold within set 1"), "{audit}");
     assert_eq!(has_credits().await, Some(true), "the credit has left the queue");
 
     // A node is ready only when its set has a leader.
