@@ -163,6 +163,25 @@ async fn gap_is_about_a_second_when_the_leader_hangs() {
     assert!(median < Duration::from_millis(1500), "missed heartbeats must start an election");
 }
 
+/// The command waits two seconds for the leader, and the election takes one.
+#[test]
+fn status_shows_the_successor_of_a_leader_that_has_just_begun_to_hang() {
+    let cluster = LocalCluster::start();
+    let mut verdicts = Vec::new();
+    for _ in 0..TRIALS {
+        cluster.wait_until_healthy();
+        cluster.run_ok(&["dev", "kill", "leader", "--signal", "STOP"]);
+        let status = cluster.run_json(&["cluster", "status"]);
+        verdicts.push(status["health"].clone());
+
+        let hanging = wait_for_node_in_state(&cluster, &[STOPPED]);
+        cluster.run_ok(&["dev", "kill", &hanging, "--signal", "CONT"]);
+    }
+
+    let degraded = verdicts.iter().filter(|verdict| *verdict == "degraded").count();
+    assert!(degraded > TRIALS / 2, "{verdicts:?}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn gap_is_short_when_the_leader_shuts_down() {
     let (cluster, client, queue) = start_cluster().await;
