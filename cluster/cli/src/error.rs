@@ -47,7 +47,7 @@ pub enum Error {
     },
     /// The node is running.
     #[error(
-        "node {node} is already running (pid {pid}); after SIGTERM it needs some seconds to stop"
+        "node {node} is already running (pid {pid}); if you have just stopped it, try again in a moment"
     )]
     NodeRunning {
         /// The node.

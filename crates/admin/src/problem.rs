@@ -96,7 +96,7 @@ impl Problem<'_> {
     #[expect(clippy::too_many_lines, reason = "a table of texts")]
     pub(crate) fn finding(self) -> Finding {
         match self {
-            Self::NoShards => Finding::new("node has a shard", "start the nodes"),
+            Self::NoShards => Finding::new("node reports a shard", "start the nodes"),
             Self::DirectoryFull => {
                 Finding::new("names are in use, so no queue or topic can be created", "delete some")
             }

@@ -154,7 +154,7 @@ mod tests {
         check(
             &[view(1, Err(Unreachable))],
             "unavailable",
-            &["node 1 is down: cannot be reached", "no node has a shard"],
+            &["node 1 is down: cannot be reached", "no node reports a shard"],
         );
     }
 
