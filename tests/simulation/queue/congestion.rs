@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use serde_json::json;
+use tercet_replica::simulation::DiskFault;
 use tokio::time::sleep;
 
 use super::balancer::Balancer;
@@ -15,6 +16,7 @@ use super::maintenance::{QUEUE, SECOND, run, send, voters};
 use super::sdk::Sdk;
 use crate::harness::cluster::Cluster;
 use crate::harness::nemesis::{Fault, Links};
+use crate::harness::node::Stop;
 use crate::harness::system_calls::now;
 
 /// Together they send nine times as much as a throttled link carries.
@@ -143,6 +145,46 @@ fn congestion_on_all_links_never_takes_out_all_nodes() {
         let status = cluster.status().await;
         let congested = status.responding().filter(|node| !node.congested_links.is_empty());
         assert!(congested.count() >= 2, "the load has not congested the links");
+    });
+}
+
+#[test]
+fn a_congested_node_stays_ready_while_the_others_are_out_for_their_disks() {
+    run(3, 1, async |cluster| {
+        let [leader, sick_follower, follower] = voters(cluster, 1).await;
+        for node in [leader, sick_follower] {
+            cluster.inject(Fault::Disk { node, fault: DiskFault::Slow(9 * SECOND / 10) });
+        }
+        throttle_all_links(cluster, follower);
+
+        let watch = async {
+            sleep(20 * SECOND).await;
+            for _ in 0..20 {
+                assert_eq!(unready_nodes(cluster).await.len(), 2);
+                sleep(SECOND).await;
+            }
+        };
+        with_load(cluster, watch).await;
+
+        let status = cluster.status().await;
+        let is_congested = status.responding().any(|node| !node.congested_links.is_empty());
+        assert!(is_congested, "the load has not congested the link");
+    });
+}
+
+#[test]
+fn the_congestion_of_a_link_ends_when_the_peer_is_gone() {
+    run(3, 1, async |cluster| {
+        let [leader, follower, _] = voters(cluster, 1).await;
+        throttle_all_links(cluster, follower);
+        with_load(cluster, sleep(10 * SECOND)).await;
+        assert_eq!(unready_nodes(cluster).await, [follower]);
+
+        cluster.heal_all();
+        cluster.inject(Fault::Down { nodes: vec![leader], stop: Stop::Kill });
+        sleep(10 * SECOND).await;
+        assert_eq!(unready_nodes(cluster).await, [leader]);
+        assert_no_congestion(cluster).await;
     });
 }
 

@@ -24,13 +24,17 @@ use super::link::Link;
 use super::multiplexer::PendingResponse;
 use super::transport::ConnectionClass;
 
-/// A link is congested if this many of its pings fail within [`FAILURE_WINDOW`].
+/// A link is congested if this many of its pings fail within a window of [`TIMEOUTS_PER_WINDOW`]
+/// timeouts. By default that is half a minute.
 const MIN_FAILURES: usize = 4;
-const FAILURE_WINDOW: Duration = Duration::from_secs(30);
+const TIMEOUTS_PER_WINDOW: u32 = 36;
 /// It then counts as congested for this long after the last failure.
 const MIN_PERIOD: Duration = Duration::from_secs(30);
-/// That time doubles whenever the congestion is back within [`FAILURE_WINDOW`], up to this one.
+/// That time doubles whenever the congestion is back within one window, up to this one.
 const MAX_PERIOD: Duration = Duration::from_secs(240);
+/// The congestion ends when the link has been broken for this many timeouts. The peer is gone then,
+/// and may have been the cause.
+const TIMEOUTS_UNTIL_GONE: u32 = 6;
 
 /// Watches the streams of forwarded calls of one link.
 pub(super) struct CongestionDetector {
@@ -42,6 +46,7 @@ pub(super) struct CongestionDetector {
     /// The length and the end of the last period of congestion.
     period: Duration,
     congested_until: Option<Instant>,
+    broken_since: Option<Instant>,
 }
 
 struct Ping {
@@ -57,6 +62,7 @@ impl CongestionDetector {
             failed_at: Default::default(),
             period: MIN_PERIOD,
             congested_until: None,
+            broken_since: None,
         }
     }
 
@@ -66,6 +72,7 @@ impl CongestionDetector {
             self.record_failure();
         }
         self.send_pings(link);
+        self.end_if_peer_is_gone(link);
 
         let is_congested = self.is_congested();
         let was_congested = link.is_congested.swap(is_congested, Ordering::Relaxed);
@@ -91,15 +98,28 @@ impl CongestionDetector {
         self.failed_at[0] = Some(now);
         self.failed_at.rotate_left(1);
         let [oldest, ..] = self.failed_at;
-        if oldest.is_none_or(|time| now >= time + FAILURE_WINDOW) {
+        let window = self.timeout * TIMEOUTS_PER_WINDOW;
+        if oldest.is_none_or(|time| now >= time + window) {
             return;
         }
 
         if !self.is_congested() {
-            let is_back = self.congested_until.is_some_and(|end| now < end + FAILURE_WINDOW);
+            let is_back = self.congested_until.is_some_and(|end| now < end + window);
             self.period = if is_back { MAX_PERIOD.min(2 * self.period) } else { MIN_PERIOD };
         }
         self.congested_until = Some(now + self.period);
+    }
+
+    fn end_if_peer_is_gone(&mut self, link: &Link) {
+        if !link.is_broken.load(Ordering::Relaxed) {
+            self.broken_since = None;
+            return;
+        }
+
+        let broken_since = self.broken_since.get_or_insert_with(Instant::now);
+        if broken_since.elapsed() >= self.timeout * TIMEOUTS_UNTIL_GONE {
+            self.congested_until = None;
+        }
     }
 
     /// Returns whether one of them has failed.
@@ -151,7 +171,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn few_failures_are_no_congestion() {
-        for (count, pause) in [(3, SECOND), (6, SECOND / 3), (20, 10 * SECOND)] {
+        for (count, pause) in [(3, SECOND), (6, SECOND / 3), (20, 12 * SECOND)] {
             let mut detector = CongestionDetector::new(SECOND);
             assert_eq!(fail_pings(&mut detector, count, pause).await, 0, "{count}, {pause:?}");
         }
@@ -164,7 +184,13 @@ mod tests {
             assert_eq!(fail_pings(&mut detector, 6, SECOND).await, seconds);
         }
 
-        sleep(FAILURE_WINDOW).await;
+        sleep(SECOND * TIMEOUTS_PER_WINDOW).await;
         assert_eq!(fail_pings(&mut detector, 4, SECOND).await, 30);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn congestion_is_also_noticed_with_the_slowest_timers() {
+        let mut detector = CongestionDetector::new(20 * SECOND);
+        assert_eq!(fail_pings(&mut detector, 4, 20 * SECOND).await, 30);
     }
 }

@@ -273,8 +273,8 @@ impl Transport for GrpcTransport {
         self.links.to(address).is_unstable.load(Ordering::Relaxed)
     }
 
-    fn count_congested_links(&self) -> usize {
-        self.links.congested().len()
+    fn congested_links(&self) -> Vec<u64> {
+        self.links.congested()
     }
 
     fn wait_until_gone(&self, address: &str) -> BoxFuture<'static, ()> {

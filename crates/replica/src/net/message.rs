@@ -201,7 +201,7 @@ tercet_machine::layout!(enum LeaderHealth {
 });
 
 /// The response to [`Request::Health`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct PeerHealth {
     #[bilrost(1)]
     pub disk: DiskHealth,
@@ -217,9 +217,12 @@ pub(crate) struct PeerHealth {
     /// The responding node has no reliable route to the leader of `term`.
     #[bilrost(6)]
     pub cannot_reach_leader: bool,
-    /// See [`super::Transport::count_congested_links`].
-    #[bilrost(7)]
-    pub congested_link_count: usize,
+    /// See [`super::Transport::congested_links`].
+    #[bilrost(8)]
+    pub congested_links: Vec<u64>,
+    /// As far as this shard shows, the responding node is ready, unless it is congested.
+    #[bilrost(9)]
+    pub can_take_clients: bool,
 }
 
 impl Tagged for PeerHealth {
@@ -868,10 +871,11 @@ mod tests {
             term: 8,
             leader: Some(9),
             cannot_reach_leader: false,
-            congested_link_count: 2,
+            congested_links: vec![2],
+            can_take_clients: true,
         };
         vec![
-            layout_row(&health, "0402 0401 0808 0409 0802"),
+            layout_row(&health, "0402 0401 0808 0409 0c02 0401"),
             status_row(Ok(Bytes::new()), "00"),
             status_row(Ok(hi()), "00 6869"),
             status_row(Err("hi".to_owned()), "01 6869"),

@@ -122,9 +122,9 @@ pub trait Transport: Send + Sync + 'static {
         false
     }
 
-    /// The number of links on which forwarded calls have lately queued up or broken off.
-    fn count_congested_links(&self) -> usize {
-        0
+    /// The nodes to which forwarded calls have lately queued up or broken off.
+    fn congested_links(&self) -> Vec<u64> {
+        Vec::new()
     }
 
     /// Completes when the process at `address` is gone: it has announced its stop, or its

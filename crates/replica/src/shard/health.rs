@@ -32,9 +32,10 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::{join_all, join3};
 use parking_lot::Mutex;
-use tercet_machine::{Layout as _, Machine, ShardId};
+use tercet_machine::{Layout as _, Machine};
 use tokio::time::Instant;
 
+use super::congestion_verdict::{CongestionComparison, CongestionVerdict};
 use super::errors::{Leader, ShardError};
 use super::handle::RaftGroup;
 use super::lag::CommitTimes;
@@ -70,7 +71,7 @@ pub struct ReplicaHealth {
     pub is_stalled: bool,
     /// The replica is sick, and another voter is healthier.
     pub has_healthier_peer: bool,
-    /// A majority of the voters has fewer congested links than this node.
+    /// This node has congested links, and the fault is its own; see `congestion_verdict`.
     pub is_more_congested: bool,
     /// This leader refuses new data; see [`RaftGroup::check_disk_space`].
     pub lacks_space: bool,
@@ -109,7 +110,7 @@ struct Findings {
     /// The last report of a leader that cannot serve calls.
     leader_report: Option<LeaderReport>,
     has_healthier_peer: bool,
-    is_more_congested: bool,
+    congestion: CongestionVerdict,
 }
 
 #[derive(Clone, Copy)]
@@ -290,7 +291,7 @@ impl<M: Machine> RaftGroup<M> {
             lacks_entries: state.is_behind(status.committed),
             is_stalled: stall >= state.timers.hanging_after(),
             has_healthier_peer: findings.has_healthier_peer,
-            is_more_congested: findings.is_more_congested,
+            is_more_congested: findings.congestion.is_worse(status),
             lacks_space: status.role == Role::Leader && self.check_known_space().is_err(),
         }
     }
@@ -324,7 +325,8 @@ impl<M: Machine> RaftGroup<M> {
             term: status.term,
             leader: if status.health.is_cut_off { None } else { status.leader },
             cannot_reach_leader: cannot_reach_leader(self),
-            congested_link_count: self.0.transport.count_congested_links(),
+            congested_links: self.0.transport.congested_links(),
+            can_take_clients: can_take_clients(&status),
         }
     }
 }
@@ -392,7 +394,7 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
         LeaderHealth::Failing
     };
 
-    let congested_link_count = shard.0.transport.count_congested_links();
+    let congested_link_count = shard.0.transport.congested_links().len();
     let is_in_trouble = is_active(&status)
         && (own != DiskHealth::Healthy
             || congested_link_count > 0
@@ -469,26 +471,34 @@ fn majority_cannot_reach_leader<M: Machine>(
     agreeing.count() + 1 >= majority(status)
 }
 
-/// Records whether a majority of the voters has fewer congested links.
-///
-/// Congestion can delay their answers, so a silent voter counts as better. But silence alone does
-/// not take out a leader that serves calls, or a congestion of all links would leave no node ready.
+/// Records whether this node is more congested than the voters.
 fn compare_congestion<M: Machine>(
     shard: &RaftGroup<M>,
     status: &ShardStatus,
     congested_link_count: usize,
     peers: &[(u64, PeerHealth)],
 ) {
-    let other_voters = status.voters.iter().filter(|node| **node != shard.0.node).count();
-    let better =
-        peers.iter().filter(|(_, peer)| peer.congested_link_count < congested_link_count).count();
-    let silent = other_voters - peers.len();
+    let node = shard.0.node;
+    let comparison = CongestionComparison {
+        node,
+        congested_link_count,
+        other_voters: status.voters.iter().filter(|voter| **voter != node).count(),
+        majority: majority(status),
+        peers,
+    };
 
-    let serves_calls = status.role == Role::Leader && status.shard != ShardId::DIRECTORY;
     let mut findings = shard.0.health.findings.lock();
-    let does_silence_count = !serves_calls || findings.is_more_congested;
-    let better = if does_silence_count { better + silent } else { better };
-    findings.is_more_congested = congested_link_count > 0 && better >= majority(status);
+    findings.congestion = comparison.verdict(findings.congestion);
+}
+
+/// See [`PeerHealth::can_take_clients`].
+fn can_take_clients(status: &ShardStatus) -> bool {
+    let health = &status.health;
+    health.can_serve
+        && health.has_caught_up == Some(true)
+        && !health.is_behind
+        && !health.has_healthier_peer
+        && status.halted.is_none()
 }
 
 /// Compares this replica's health, `own`, with that of its peers. If it is too sick or is drained,

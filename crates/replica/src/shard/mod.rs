@@ -7,6 +7,7 @@
 //! A node that is not a member has no replica, and reaches the leader through `cluster`.
 
 mod append_window;
+mod congestion_verdict;
 mod discard;
 mod errors;
 mod export;
