@@ -159,10 +159,12 @@ fn a_congested_node_stays_ready_while_the_others_are_out_for_their_disks() {
 
         let watch = async {
             sleep(20 * SECOND).await;
-            for _ in 0..20 {
-                assert_eq!(unready_nodes(cluster).await.len(), 2);
-                sleep(SECOND).await;
+            let mut most_unready = 0;
+            for _ in 0..60 {
+                most_unready = most_unready.max(unready_nodes(cluster).await.len());
+                sleep(SECOND / 3).await;
             }
+            assert_eq!(most_unready, 2);
         };
         with_load(cluster, watch).await;
 

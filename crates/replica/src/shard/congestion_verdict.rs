@@ -7,6 +7,7 @@
 use tercet_machine::ShardId;
 
 use super::status::{Role, ShardStatus};
+use crate::disk_health::DiskHealth;
 use crate::net::PeerHealth;
 
 /// How this node compares with the voters of one shard.
@@ -14,6 +15,8 @@ use crate::net::PeerHealth;
 pub(super) enum CongestionVerdict {
     #[default]
     NoWorse,
+    /// It may be worse, but the last answers have shown no voter that can take its clients.
+    Irreplaceable,
     /// It is worse if the silent voters are better. Congestion can delay their answers.
     PresumablyWorse,
     /// A majority has shown that it is better, and no later answer has contradicted that.
@@ -26,7 +29,7 @@ impl CongestionVerdict {
     pub(super) fn is_worse(self, status: &ShardStatus) -> bool {
         let serves_calls = status.role == Role::Leader && status.shard != ShardId::DIRECTORY;
         match self {
-            Self::NoWorse => false,
+            Self::NoWorse | Self::Irreplaceable => false,
             Self::PresumablyWorse => !serves_calls,
             Self::Worse => true,
         }
@@ -35,8 +38,9 @@ impl CongestionVerdict {
 
 /// What one exchange of health with the voters has found.
 pub(super) struct CongestionComparison<'a> {
-    /// This node, and the number of its congested links.
+    /// This node, the health of its disk, and the number of its congested links.
     pub node: u64,
+    pub disk: DiskHealth,
     pub congested_link_count: usize,
     pub other_voters: usize,
     pub majority: usize,
@@ -53,9 +57,14 @@ impl CongestionComparison<'_> {
             return CongestionVerdict::NoWorse;
         }
 
-        let has_substitute = better.iter().any(|peer| peer.can_take_clients);
-        if !has_substitute && !self.peers.is_empty() {
-            return CongestionVerdict::NoWorse;
+        let has_substitute = if self.peers.is_empty() {
+            last != CongestionVerdict::Irreplaceable
+        } else {
+            // A voter with a sicker disk is not ready itself.
+            better.iter().any(|peer| peer.is_serving && peer.disk <= self.disk)
+        };
+        if !has_substitute {
+            return CongestionVerdict::Irreplaceable;
         }
 
         if better.len() >= self.majority || last == CongestionVerdict::Worse {
@@ -74,9 +83,8 @@ impl CongestionComparison<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::CongestionVerdict::{NoWorse, PresumablyWorse, Worse};
+    use super::CongestionVerdict::{Irreplaceable, NoWorse, PresumablyWorse, Worse};
     use super::*;
-    use crate::disk_health::DiskHealth;
 
     fn fit(congested_links: &[u64]) -> PeerHealth {
         PeerHealth {
@@ -87,12 +95,16 @@ mod tests {
             leader: None,
             cannot_reach_leader: false,
             congested_links: congested_links.to_vec(),
-            can_take_clients: true,
+            is_serving: true,
         }
     }
 
     fn unfit() -> PeerHealth {
-        PeerHealth { can_take_clients: false, ..fit(&[]) }
+        PeerHealth { is_serving: false, ..fit(&[]) }
+    }
+
+    fn sick() -> PeerHealth {
+        PeerHealth { disk: DiskHealth::Slow, ..fit(&[]) }
     }
 
     #[test]
@@ -105,8 +117,9 @@ mod tests {
             ("one narrow link", 1, vec![fit(&[1]), fit(&[])], NoWorse, NoWorse),
             ("two overloaded leaders", 2, vec![fit(&[3]), fit(&[2])], NoWorse, NoWorse),
             ("one substitute", 1, vec![unfit(), fit(&[])], NoWorse, Worse),
-            ("no substitute", 1, vec![unfit(), unfit()], Worse, NoWorse),
-            ("no known substitute", 1, vec![unfit()], Worse, NoWorse),
+            ("no substitute", 1, vec![unfit(), sick()], Worse, Irreplaceable),
+            ("no known substitute", 1, vec![unfit()], Worse, Irreplaceable),
+            ("silence without a substitute", 1, vec![], Irreplaceable, Irreplaceable),
             ("silence", 1, vec![], NoWorse, PresumablyWorse),
             ("lasting silence", 1, vec![fit(&[])], PresumablyWorse, PresumablyWorse),
             ("silence after answers", 1, vec![], Worse, Worse),
@@ -115,6 +128,7 @@ mod tests {
             let peers: Vec<_> = (2..).zip(answers).collect();
             let comparison = CongestionComparison {
                 node: 1,
+                disk: DiskHealth::Healthy,
                 congested_link_count,
                 other_voters: 2,
                 majority: 2,

@@ -326,7 +326,7 @@ impl<M: Machine> RaftGroup<M> {
             leader: if status.health.is_cut_off { None } else { status.leader },
             cannot_reach_leader: cannot_reach_leader(self),
             congested_links: self.0.transport.congested_links(),
-            can_take_clients: can_take_clients(&status),
+            is_serving: is_serving(&status),
         }
     }
 }
@@ -415,7 +415,7 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
         tracing::warn!(shard = shard.0.id.0, "no majority reaches the leader; electing another");
     }
 
-    compare_congestion(shard, &status, congested_link_count, &peers);
+    compare_congestion(shard, &status, own, congested_link_count, &peers);
     step_down_if_needed(shard, &status, own, &peers).await;
     own
 }
@@ -475,12 +475,14 @@ fn majority_cannot_reach_leader<M: Machine>(
 fn compare_congestion<M: Machine>(
     shard: &RaftGroup<M>,
     status: &ShardStatus,
+    disk: DiskHealth,
     congested_link_count: usize,
     peers: &[(u64, PeerHealth)],
 ) {
     let node = shard.0.node;
     let comparison = CongestionComparison {
         node,
+        disk,
         congested_link_count,
         other_voters: status.voters.iter().filter(|voter| **voter != node).count(),
         majority: majority(status),
@@ -491,13 +493,12 @@ fn compare_congestion<M: Machine>(
     findings.congestion = comparison.verdict(findings.congestion);
 }
 
-/// See [`PeerHealth::can_take_clients`].
-fn can_take_clients(status: &ShardStatus) -> bool {
+/// See [`PeerHealth::is_serving`].
+fn is_serving(status: &ShardStatus) -> bool {
     let health = &status.health;
     health.can_serve
         && health.has_caught_up == Some(true)
         && !health.is_behind
-        && !health.has_healthier_peer
         && status.halted.is_none()
 }
 
