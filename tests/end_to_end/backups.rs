@@ -49,6 +49,23 @@ fn start_with_schedule(flags: &[&str], target: &str, env: &[(&str, &str)]) -> Lo
     cluster
 }
 
+/// On a busy machine a backup takes longer than the schedule's second. The scheduled ones then
+/// follow each other without a gap, and may overtake every attempt of the command.
+#[cfg(feature = "slow")]
+fn create_full_backup(cluster: &LocalCluster, target: &str) {
+    let wait = Wait::up_to(2 * TIMEOUT);
+    loop {
+        let created = cluster.run(&["backup", "create", target, "--full"]);
+        if created.status.success() {
+            return;
+        }
+
+        let text = output_text(&created);
+        assert!(text.contains("at the same time; try again"), "{text}");
+        wait.sleep_blocking(text);
+    }
+}
+
 #[cfg(feature = "slow")]
 #[test]
 fn backups_of_both_servers_go_on_when_the_node_that_takes_them_dies() {
@@ -80,7 +97,7 @@ fn backups_of_both_servers_go_on_when_the_node_that_takes_them_dies() {
     ]);
     assert!(cluster.run_ok(&["queue", "receive", "copy"]).contains("after the kill"));
 
-    cluster.run_ok(&["backup", "create", target, "--full"]);
+    create_full_backup(&cluster, target);
     let key = cluster.path().join("cluster.key").display().to_string();
 
     let other = LocalCluster::empty();
