@@ -14,7 +14,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::Mutex;
 use tercet_machine::{FORMAT_VERSION, FeatureLevel, format_version_of};
@@ -46,6 +46,8 @@ pub(crate) struct NodeMetadata {
     pub zone: Arc<str>,
     /// How often a replica has had to repair a body or its rows.
     pub repairs: Arc<AtomicU64>,
+    /// See [`crate::RaftNode::report_readiness`].
+    pub is_ready: Arc<AtomicBool>,
 }
 
 impl NodeMetadata {
@@ -62,6 +64,7 @@ impl NodeMetadata {
         Self {
             level: Arc::default(),
             repairs: Arc::default(),
+            is_ready: Arc::default(),
             record_level: Arc::new(|_| Ok(())),
             cluster_guard: Arc::default(),
             store_ids: Arc::default(),

@@ -60,10 +60,10 @@ pub use node::{FsyncSummary, Fsyncs, RaftNode, RaftNodeConfig};
 pub use restore::{FilePieces, RestoreHooks, ShardBackup, open_backup_rows, verify_backup_files};
 pub use scrub::{ScrubSchedule, ScrubStats};
 pub use shard::{
-    Applied, Commit, ErrorClass, ExportPart, ExportStream, Leader, LeaderMessage, LeaderRequest,
-    MemberChange, MemberError, MemberStatus, NoResponse, OutboxStreamStatus, PendingReply,
-    ProposeError, RaftGroup, ReadError, ReplicaHealth, Retries, Role, ShardError, ShardStatus,
-    TimerSource, Urgency, View,
+    Applied, Commit, CongestionVerdict, ErrorClass, ExportPart, ExportStream, Leader,
+    LeaderMessage, LeaderRequest, MemberChange, MemberError, MemberStatus, NoResponse,
+    OutboxStreamStatus, PendingReply, ProposeError, RaftGroup, ReadError, ReplicaHealth, Retries,
+    Role, ShardError, ShardStatus, TimerSource, Urgency, View,
 };
 pub use state::{ChangeListener, InvalidRowStoreMemory, RowStoreMemory};
 pub use timers::RaftTimers;

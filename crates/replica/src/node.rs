@@ -219,6 +219,7 @@ impl RaftNode {
                 volume,
                 zone: config.zone.as_str().into(),
                 repairs: Arc::default(),
+                is_ready: Arc::default(),
             },
             clock,
             links,

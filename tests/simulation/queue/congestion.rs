@@ -13,7 +13,8 @@ use tokio::time::sleep;
 use super::balancer::Balancer;
 use super::history::{Call, Outcome};
 use super::maintenance::{QUEUE, SECOND, run, send, voters};
-use super::sdk::Sdk;
+use super::queues::{parameter, subscribe_with};
+use super::sdk::{Sdk, queue_arn, topic_arn};
 use crate::harness::cluster::Cluster;
 use crate::harness::nemesis::{Fault, Links};
 use crate::harness::node::Stop;
@@ -125,6 +126,51 @@ fn clients_avoid_a_node_with_congested_links_that_only_forwards() {
 }
 
 #[test]
+fn clients_avoid_two_nodes_with_congested_links() {
+    // The queue's shard keeps a majority with good links. The other shards are idle.
+    run(5, 3, async |cluster| {
+        let voters = voters(cluster, 1).await;
+        let forwarding = cluster.plan.node_ids().find(|node| !voters.contains(node));
+        let mut narrow = [voters[1], forwarding.expect("five nodes")];
+        narrow.sort_unstable();
+        for node in narrow {
+            throttle_all_links(cluster, node);
+        }
+
+        let (unready, _) = with_load(cluster, async {
+            sleep(25 * SECOND).await;
+            unready_nodes(cluster).await
+        })
+        .await;
+        assert_eq!(unready, narrow);
+    });
+}
+
+#[test]
+fn a_node_stays_ready_although_its_outbox_fills_the_link_to_a_narrow_peer() {
+    run(3, 3, async |cluster| {
+        // The queue is in shard 1, so the topic gets shard 2.
+        let [narrow, ..] = voters(cluster, 1).await;
+        let [sender, ..] = voters(cluster, 2).await;
+        assert_ne!(sender, narrow);
+        let sdk = Sdk::of_node(sender);
+        sdk.sns("CreateTopic", &[parameter("Name", "news")]).await.result.expect("a topic");
+        subscribe_with(&sdk, "news", queue_arn(QUEUE), &[]).await.expect("a subscription");
+        throttle_all_links(cluster, narrow);
+
+        let publication = [
+            parameter("TopicArn", topic_arn("news")),
+            parameter("Message", "x".repeat(4 * BODY_BYTES)),
+        ];
+        for second in 0..25 {
+            sdk.sns("Publish", &publication).await.result.expect("a majority has good links");
+            sleep(SECOND).await;
+            assert_eq!(cluster.check_ready(sender).await, Ok(()), "after {second} s");
+        }
+    });
+}
+
+#[test]
 fn congestion_on_all_links_never_takes_out_all_nodes() {
     run(3, 3, async |cluster| {
         throttle_all_links(cluster, 1);
@@ -171,6 +217,24 @@ fn a_congested_node_stays_ready_while_the_others_are_out_for_their_disks() {
         let status = cluster.status().await;
         let is_congested = status.responding().any(|node| !node.congested_links.is_empty());
         assert!(is_congested, "the load has not congested the link");
+    });
+}
+
+#[test]
+fn a_congested_node_returns_when_the_last_ready_one_begins_to_stop() {
+    run(3, 1, async |cluster| {
+        let [leader, sick_follower, follower] = voters(cluster, 1).await;
+        throttle_all_links(cluster, follower);
+        with_load(cluster, sleep(10 * SECOND)).await;
+        let fault = DiskFault::Slow(9 * SECOND / 10);
+        cluster.inject(Fault::Disk { node: sick_follower, fault });
+        let both_are_out = async || (unready_nodes(cluster).await.len() == 2).then_some(());
+        cluster.world.wait_for(both_are_out).await.expect("only the leader is ready");
+
+        // It serves for another three seconds.
+        cluster.inject(Fault::Down { nodes: vec![leader], stop: Stop::Terminate });
+        sleep(SECOND).await;
+        assert_eq!(cluster.check_ready(follower).await, Ok(()));
     });
 }
 

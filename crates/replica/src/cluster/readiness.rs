@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::limits::REJOIN_CHECK_TIMEOUT;
 use crate::node::RaftNode;
-use crate::shard::{Role, ShardStatus};
+use crate::shard::{CongestionVerdict, Role, ShardStatus};
 
 /// How long a check of readiness waits for lookups of leaders. A load balancer allows a second.
 const LOOKUP_WAIT: Duration = Duration::from_millis(500);
@@ -60,6 +60,13 @@ impl RaftNode {
 
         self.was_ready.fetch_or(reasons.is_empty(), Ordering::Relaxed);
         reasons
+    }
+
+    /// Records what the server tells load balancers. It may have further reasons than
+    /// [`Self::not_ready_reasons`], such as its shutdown. A peer with congested links leaves its
+    /// clients only to a node that is ready.
+    pub fn report_readiness(&self, is_ready: bool) {
+        self.metadata.is_ready.store(is_ready, Ordering::Relaxed);
     }
 
     fn why_no_unit_is_served(&self, statuses: &[ShardStatus]) -> String {
@@ -159,10 +166,21 @@ fn is_catching_up(status: &ShardStatus, is_early: bool) -> bool {
     }
 }
 
-/// The comparison in one shard is not enough, because the voters of that shard may only be idle.
+/// Silence alone does not take out a leader that serves calls, or a congestion of all links would
+/// leave no node ready.
 fn is_more_congested_than_peers(statuses: &[ShardStatus]) -> bool {
-    let mut replicas = statuses.iter().filter(|status| !status.is_non_member).peekable();
-    replicas.peek().is_some() && replicas.all(|status| status.health.is_more_congested)
+    let Some(directory) = statuses.iter().find(|status| status.shard == ShardId::DIRECTORY) else {
+        return false;
+    };
+
+    let serves_calls = statuses
+        .iter()
+        .any(|status| status.shard != ShardId::DIRECTORY && status.role == Role::Leader);
+    match directory.health.congestion {
+        CongestionVerdict::NoWorse | CongestionVerdict::Irreplaceable => false,
+        CongestionVerdict::PresumablyWorse => !serves_calls,
+        CongestionVerdict::Worse => true,
+    }
 }
 
 /// What makes the node unfit although it may reach a leader.
@@ -190,20 +208,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn congestion_counts_only_if_the_peers_of_every_replica_have_less() {
-        let replica = |is_more_congested, is_non_member| {
-            let mut status = ShardStatus { is_non_member, ..ShardStatus::default() };
-            status.health.is_more_congested = is_more_congested;
-            status
-        };
+    fn silence_takes_out_a_congested_node_only_if_it_serves_no_calls() {
+        // The verdict, the roles in the directory and in another shard, and whether it is out.
         let table = [
-            (vec![], false),
-            (vec![replica(true, false), replica(true, false)], true),
-            (vec![replica(true, false), replica(false, false)], false),
-            (vec![replica(true, false), replica(false, true)], true),
+            (CongestionVerdict::Irreplaceable, [Role::Follower, Role::Follower], false),
+            (CongestionVerdict::PresumablyWorse, [Role::Leader, Role::Follower], true),
+            (CongestionVerdict::PresumablyWorse, [Role::Follower, Role::Leader], false),
+            (CongestionVerdict::Worse, [Role::Follower, Role::Leader], true),
         ];
-        for (statuses, expected) in table {
-            assert_eq!(is_more_congested_than_peers(&statuses), expected, "{statuses:?}");
+        for (verdict, roles, expected) in table {
+            let replica =
+                |(id, role)| ShardStatus { shard: ShardId(id), role, ..Default::default() };
+            let mut statuses: Vec<_> = (0..).zip(roles).map(replica).collect();
+            statuses[0].health.congestion = verdict;
+            assert_eq!(is_more_congested_than_peers(&statuses), expected, "{verdict:?}, {roles:?}");
         }
     }
 

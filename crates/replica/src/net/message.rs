@@ -220,9 +220,9 @@ pub(crate) struct PeerHealth {
     /// See [`super::Transport::congested_links`].
     #[bilrost(8)]
     pub congested_links: Vec<u64>,
-    /// The responding replica is up to date, and can serve calls.
+    /// See [`crate::RaftNode::report_readiness`].
     #[bilrost(9)]
-    pub is_serving: bool,
+    pub is_ready: bool,
 }
 
 impl Tagged for PeerHealth {
@@ -872,7 +872,7 @@ mod tests {
             leader: Some(9),
             cannot_reach_leader: false,
             congested_links: vec![2],
-            is_serving: true,
+            is_ready: true,
         };
         vec![
             layout_row(&health, "0402 0401 0808 0409 0c02 0401"),

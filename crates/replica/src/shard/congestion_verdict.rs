@@ -1,83 +1,116 @@
 //! Decides whether the fault of a congested link lies at this node, so that its clients should use
 //! other nodes. Either end of the link may be at fault, or all nodes may be overloaded.
 //!
-//! Invariant: if the voters answer in time, a node leaves the load balancer only while a less
-//! congested voter has a healthy replica that serves.
+//! The *sound* nodes are others that have no congested links between them. This node is at fault if
+//! they are a majority of the cluster, and its link to one of them is congested.
+//!
+//! Invariant: if the nodes answer in time, a node leaves the load balancer only while a sound one
+//! is ready.
 
-use tercet_machine::ShardId;
-
-use super::status::{Role, ShardStatus};
 use crate::disk_health::DiskHealth;
 use crate::net::PeerHealth;
 
-/// How this node compares with the voters of one shard.
+/// How this node's links compare with those of the other nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum CongestionVerdict {
+pub enum CongestionVerdict {
+    /// No link is congested, or nothing shows that the fault is this node's.
     #[default]
     NoWorse,
-    /// It may be worse, but the last answers have shown no voter that can take its clients.
+    /// It may be worse, but the last answers have shown no node that can take its clients.
     Irreplaceable,
-    /// It is worse if the silent voters are better. Congestion can delay their answers.
+    /// It is worse if the silent nodes are sound. Congestion can delay their answers.
     PresumablyWorse,
-    /// A majority has shown that it is better, and no later answer has contradicted that.
+    /// A majority has shown that it is sound, and no later answer has contradicted that.
     Worse,
 }
 
-impl CongestionVerdict {
-    /// Silence alone does not take out a leader that serves calls, or a congestion of all links
-    /// would leave no node ready.
-    pub(super) fn is_worse(self, status: &ShardStatus) -> bool {
-        let serves_calls = status.role == Role::Leader && status.shard != ShardId::DIRECTORY;
-        match self {
-            Self::NoWorse | Self::Irreplaceable => false,
-            Self::PresumablyWorse => !serves_calls,
-            Self::Worse => true,
-        }
-    }
-}
-
-/// What one exchange of health with the voters has found.
+/// What one exchange of health with the other nodes has found.
 pub(super) struct CongestionComparison<'a> {
-    /// This node, the health of its disk, and the number of its congested links.
+    /// This node, the health of its disk, and the nodes to which its links are congested.
     pub node: u64,
     pub disk: DiskHealth,
-    pub congested_link_count: usize,
-    pub other_voters: usize,
-    pub majority: usize,
-    /// The voters that have answered.
-    pub peers: &'a [(u64, PeerHealth)],
+    pub congested_links: &'a [u64],
+    /// All other nodes of the cluster.
+    pub others: &'a [u64],
+    /// Those that have answered.
+    pub answers: &'a [(u64, PeerHealth)],
 }
 
 impl CongestionComparison<'_> {
     pub(super) fn verdict(&self, last: CongestionVerdict) -> CongestionVerdict {
-        let peers = self.peers.iter().map(|(_, peer)| peer);
-        let better: Vec<_> = peers.filter(|peer| self.is_better(peer)).collect();
-        let silent = self.other_voters - self.peers.len();
-        if self.congested_link_count == 0 || better.len() + silent < self.majority {
+        let node_count = self.others.len() + 1;
+        let majority = node_count / 2 + 1;
+        let sound = self.sound_nodes();
+        if sound.len() < majority || !self.is_at_fault(&sound) {
             return CongestionVerdict::NoWorse;
         }
 
-        let has_substitute = if self.peers.is_empty() {
+        let answers: Vec<_> = sound.iter().filter_map(|node| self.answer_of(*node)).collect();
+        let has_substitute = if self.answers.is_empty() {
             last != CongestionVerdict::Irreplaceable
         } else {
-            // A voter with a sicker disk is not ready itself.
-            better.iter().any(|peer| peer.is_serving && peer.disk <= self.disk)
+            // A node with a sicker disk is about to fail its readiness.
+            answers.iter().any(|peer| peer.is_ready && peer.disk <= self.disk)
         };
         if !has_substitute {
             return CongestionVerdict::Irreplaceable;
         }
 
-        if better.len() >= self.majority || last == CongestionVerdict::Worse {
+        if answers.len() >= majority || last == CongestionVerdict::Worse {
             CongestionVerdict::Worse
         } else {
             CongestionVerdict::PresumablyWorse
         }
     }
 
-    /// Fewer congested links are not enough: a node that leads more shards also uses fewer links.
-    fn is_better(&self, peer: &PeerHealth) -> bool {
-        peer.congested_links.len() < self.congested_link_count
-            && peer.congested_links.iter().all(|node| *node == self.node)
+    /// Many other nodes that have no congested links between them. Those with the fewest such links
+    /// are chosen first. Of two ends with as many, the one that does not report the link is.
+    fn sound_nodes(&self) -> Vec<u64> {
+        let mut candidates = self.others.to_vec();
+        candidates.sort_by_cached_key(|node| {
+            let links = self.others.iter().filter(|other| self.is_congested(*node, **other));
+            (links.count(), self.reports_of(*node).len())
+        });
+
+        let mut sound = Vec::new();
+        for node in candidates {
+            if !sound.iter().any(|other| self.is_congested(node, *other)) {
+                sound.push(node);
+            }
+        }
+        sound
+    }
+
+    /// A single link that both of its ends report says nothing about either.
+    fn is_at_fault(&self, sound: &[u64]) -> bool {
+        if !sound.iter().any(|node| self.congested_links.contains(node)) {
+            return false;
+        }
+
+        let affected: Vec<_> =
+            sound.iter().filter(|node| self.is_congested(self.node, **node)).collect();
+        match affected[..] {
+            [only] => !self.reports_of(*only).contains(&self.node),
+            _ => true,
+        }
+    }
+
+    /// Whether either end reports the link between two nodes as congested.
+    fn is_congested(&self, one: u64, other: u64) -> bool {
+        self.reports_of(one).contains(&other) || self.reports_of(other).contains(&one)
+    }
+
+    /// The nodes to which `node` reports congested links. A silent node reports none.
+    fn reports_of(&self, node: u64) -> &[u64] {
+        if node == self.node {
+            return self.congested_links;
+        }
+        self.answer_of(node).map_or(&[], |peer| &peer.congested_links)
+    }
+
+    fn answer_of(&self, node: u64) -> Option<&PeerHealth> {
+        let (_, peer) = self.answers.iter().find(|(other, _)| *other == node)?;
+        Some(peer)
     }
 }
 
@@ -95,54 +128,103 @@ mod tests {
             leader: None,
             cannot_reach_leader: false,
             congested_links: congested_links.to_vec(),
-            is_serving: true,
+            is_ready: true,
         }
     }
 
-    fn unfit() -> PeerHealth {
-        PeerHealth { is_serving: false, ..fit(&[]) }
+    fn unready() -> PeerHealth {
+        PeerHealth { is_ready: false, ..fit(&[]) }
     }
 
     fn sick() -> PeerHealth {
         PeerHealth { disk: DiskHealth::Slow, ..fit(&[]) }
     }
 
-    #[test]
-    fn a_node_is_worse_only_if_the_fault_is_its_own_and_another_can_take_its_clients() {
-        // The congested links of node 1, the answers of nodes 2 and 3, the last and new verdict.
-        let table = [
-            ("no congestion", 0, vec![], Worse, NoWorse),
-            ("a narrow follower", 1, vec![fit(&[]), fit(&[])], NoWorse, Worse),
-            ("a narrow leader", 2, vec![fit(&[1]), fit(&[1])], NoWorse, Worse),
-            ("one narrow link", 1, vec![fit(&[1]), fit(&[])], NoWorse, NoWorse),
-            ("two overloaded leaders", 2, vec![fit(&[3]), fit(&[2])], NoWorse, NoWorse),
-            ("one substitute", 1, vec![unfit(), fit(&[])], NoWorse, Worse),
-            ("no substitute", 1, vec![unfit(), sick()], Worse, Irreplaceable),
-            ("no known substitute", 1, vec![unfit()], Worse, Irreplaceable),
-            ("silence without a substitute", 1, vec![], Irreplaceable, Irreplaceable),
-            ("silence", 1, vec![], NoWorse, PresumablyWorse),
-            ("lasting silence", 1, vec![fit(&[])], PresumablyWorse, PresumablyWorse),
-            ("silence after answers", 1, vec![], Worse, Worse),
-        ];
-        for (case, congested_link_count, answers, last, expected) in table {
-            let peers: Vec<_> = (2..).zip(answers).collect();
+    /// The nodes that find themselves worse if all answer. `reports` has the congested links of
+    /// each node, beginning with node 1.
+    fn worse_nodes(reports: &[&[u64]]) -> Vec<u64> {
+        let all: Vec<_> = (1..).zip(reports.iter().map(|links| fit(links))).collect();
+
+        let mut worse = Vec::new();
+        for (node, own) in &all {
+            let answers: Vec<_> = all.iter().filter(|(other, _)| other != node).cloned().collect();
+            let others: Vec<_> = answers.iter().map(|(other, _)| *other).collect();
             let comparison = CongestionComparison {
-                node: 1,
-                disk: DiskHealth::Healthy,
-                congested_link_count,
-                other_voters: 2,
-                majority: 2,
-                peers: &peers,
+                node: *node,
+                disk: own.disk,
+                congested_links: &own.congested_links,
+                others: &others,
+                answers: &answers,
             };
-            assert_eq!(comparison.verdict(last), expected, "{case}");
+            if comparison.verdict(NoWorse) == Worse {
+                worse.push(*node);
+            }
+        }
+        worse
+    }
+
+    #[test]
+    fn a_node_is_worse_only_if_the_fault_is_its_own() {
+        type Reports = &'static [&'static [u64]];
+        let table: [(&str, Reports, &[u64]); 12] = [
+            ("no congestion", &[&[], &[], &[]], &[]),
+            ("a narrow follower", &[&[2], &[], &[]], &[1]),
+            ("a narrow leader", &[&[2, 3], &[1], &[1]], &[1]),
+            ("a narrow one of two leaders", &[&[2], &[1], &[1]], &[1]),
+            ("one narrow link", &[&[2], &[1], &[]], &[]),
+            ("an overloaded leader", &[&[], &[1], &[1]], &[]),
+            ("two overloaded leaders", &[&[2, 3], &[3], &[2]], &[]),
+            ("an overloaded leader of five", &[&[], &[1], &[1], &[1], &[1]], &[]),
+            ("two overloaded leaders of five", &[&[2], &[1], &[1, 2], &[1, 2], &[1, 2]], &[]),
+            ("two narrow followers", &[&[3], &[3], &[], &[], &[]], &[1, 2]),
+            ("two narrow leaders", &[&[2, 3], &[1, 3], &[1, 2], &[1, 2], &[1, 2]], &[1, 2]),
+            ("a narrow leader and follower", &[&[3], &[1, 3], &[1], &[1], &[1]], &[1, 2]),
+        ];
+        for (case, reports, expected) in table {
+            assert_eq!(worse_nodes(reports), expected, "{case}");
         }
     }
 
     #[test]
-    fn a_follower_that_was_left_out_for_silence_returns_as_a_leader() {
-        for (role, is_worse) in [(Role::Follower, true), (Role::Leader, false)] {
-            let status = ShardStatus { shard: ShardId(1), role, ..ShardStatus::default() };
-            assert_eq!(PresumablyWorse.is_worse(&status), is_worse, "{role:?}");
+    fn at_most_one_of_four_nodes_is_worse_whatever_they_report() {
+        const NODES: u64 = 4;
+        for bits in 0..1_u64 << (NODES * NODES) {
+            let links_of = |node: u64| -> Vec<u64> {
+                let is_set = |other: u64| (bits >> ((node - 1) * NODES + other - 1)) & 1 == 1;
+                (1..=NODES).filter(|other| is_set(*other)).collect()
+            };
+            let reports: Vec<_> = (1..=NODES).map(links_of).collect();
+            if (1..).zip(&reports).any(|(node, links)| links.contains(&node)) {
+                continue;
+            }
+
+            let reports: Vec<_> = reports.iter().map(Vec::as_slice).collect();
+            assert!(worse_nodes(&reports).len() <= 1, "{reports:?}");
+        }
+    }
+
+    #[test]
+    fn a_node_is_worse_only_while_another_can_take_its_clients() {
+        // The answers of nodes 2 and 3, and the last and the new verdict of node 1.
+        let table = [
+            ("one substitute", vec![unready(), fit(&[])], NoWorse, Worse),
+            ("no substitute", vec![unready(), sick()], Worse, Irreplaceable),
+            ("no known substitute", vec![unready()], Worse, Irreplaceable),
+            ("silence without a substitute", vec![], Irreplaceable, Irreplaceable),
+            ("silence", vec![], NoWorse, PresumablyWorse),
+            ("lasting silence", vec![fit(&[])], PresumablyWorse, PresumablyWorse),
+            ("silence after answers", vec![], Worse, Worse),
+        ];
+        for (case, answers, last, expected) in table {
+            let answers: Vec<_> = (2..).zip(answers).collect();
+            let comparison = CongestionComparison {
+                node: 1,
+                disk: DiskHealth::Healthy,
+                congested_links: &[2],
+                others: &[2, 3],
+                answers: &answers,
+            };
+            assert_eq!(comparison.verdict(last), expected, "{case}");
         }
     }
 }

@@ -6,8 +6,8 @@
 //!  each tick ─> sick, or without a leader? ─> exchange the health with the voters ─> step down?
 //! ```
 //! A replica is sick if its disk is (see [`crate::disk_monitor`]), or if it applies no committed
-//! entries. A node with congested links also asks the voters, but only for its readiness. Other
-//! replicas with a leader exchange nothing.
+//! entries. If the node has congested links, its replica of the directory asks all nodes, but only
+//! for its readiness. Other replicas with a leader exchange nothing.
 //!
 //! The healthier majority can elect a leader and commit without the sick replica. Without such a
 //! majority a new leader would gain nothing, so leaders stay when all disks have the same fault.
@@ -26,13 +26,14 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use futures::future::{join_all, join3};
+use futures::future::{join_all, join4};
 use parking_lot::Mutex;
-use tercet_machine::{Layout as _, Machine};
+use tercet_machine::{Layout as _, Machine, ShardId};
 use tokio::time::Instant;
 
 use super::congestion_verdict::{CongestionComparison, CongestionVerdict};
@@ -71,8 +72,9 @@ pub struct ReplicaHealth {
     pub is_stalled: bool,
     /// The replica is sick, and another voter is healthier.
     pub has_healthier_peer: bool,
-    /// This node has congested links, and the fault is its own; see `congestion_verdict`.
-    pub is_more_congested: bool,
+    /// Whether this node is at fault for its congested links. Only the replica of the directory
+    /// finds that out.
+    pub congestion: CongestionVerdict,
     /// This leader refuses new data; see [`RaftGroup::check_disk_space`].
     pub lacks_space: bool,
 }
@@ -291,7 +293,7 @@ impl<M: Machine> RaftGroup<M> {
             lacks_entries: state.is_behind(status.committed),
             is_stalled: stall >= state.timers.hanging_after(),
             has_healthier_peer: findings.has_healthier_peer,
-            is_more_congested: findings.congestion.is_worse(status),
+            congestion: findings.congestion,
             lacks_space: status.role == Role::Leader && self.check_known_space().is_err(),
         }
     }
@@ -326,15 +328,19 @@ impl<M: Machine> RaftGroup<M> {
             leader: if status.health.is_cut_off { None } else { status.leader },
             cannot_reach_leader: cannot_reach_leader(self),
             congested_links: self.0.transport.congested_links(),
-            is_serving: is_serving(&status),
+            is_ready: self.0.state.metadata.is_ready.load(Ordering::Relaxed),
         }
     }
 }
 
 /// Runs on every replica until the shard closes.
 pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
-    let tasks =
-        join3(check_each_tick(&shard), ask_for_first_read_index(&shard), log_leaders(&shard));
+    let tasks = join4(
+        check_each_tick(&shard),
+        compare_congestion_each_tick(&shard),
+        ask_for_first_read_index(&shard),
+        log_leaders(&shard),
+    );
     shard.until_closed(tasks.map(drop)).await;
 }
 
@@ -348,6 +354,21 @@ async fn check_each_tick<M: Machine>(shard: &RaftGroup<M>) {
             tracing::warn!(shard = shard.0.id.0, ?health, "the health of the disk has changed");
         }
         last = health;
+    }
+}
+
+/// The links belong to the node. So only the directory compares them, which has all nodes as
+/// members.
+async fn compare_congestion_each_tick<M: Machine>(shard: &RaftGroup<M>) {
+    if shard.0.id != ShardId::DIRECTORY {
+        return;
+    }
+
+    loop {
+        shard.0.ticker.tick().await;
+
+        let verdict = compare_congestion(shard).await;
+        shard.0.health.findings.lock().congestion = verdict;
     }
 }
 
@@ -394,15 +415,13 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
         LeaderHealth::Failing
     };
 
-    let congested_link_count = shard.0.transport.congested_links().len();
     let is_in_trouble = is_active(&status)
         && (own != DiskHealth::Healthy
-            || congested_link_count > 0
             || status.health.is_cut_off
             || is_leader_unreachable
             || leader_health != LeaderHealth::Working);
     let peers = if is_in_trouble {
-        query_voters(shard, &status, own, leader_health).await
+        query_members(shard, &status, &status.voters, own, leader_health).await
     } else {
         Vec::new()
     };
@@ -415,7 +434,6 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
         tracing::warn!(shard = shard.0.id.0, "no majority reaches the leader; electing another");
     }
 
-    compare_congestion(shard, &status, own, congested_link_count, &peers);
     step_down_if_needed(shard, &status, own, &peers).await;
     own
 }
@@ -471,35 +489,28 @@ fn majority_cannot_reach_leader<M: Machine>(
     agreeing.count() + 1 >= majority(status)
 }
 
-/// Records whether this node is more congested than the voters.
-fn compare_congestion<M: Machine>(
-    shard: &RaftGroup<M>,
-    status: &ShardStatus,
-    disk: DiskHealth,
-    congested_link_count: usize,
-    peers: &[(u64, PeerHealth)],
-) {
+/// Compares this node's congested links with those of the other members.
+async fn compare_congestion<M: Machine>(shard: &RaftGroup<M>) -> CongestionVerdict {
+    let congested_links = shard.0.transport.congested_links();
+    if congested_links.is_empty() {
+        return CongestionVerdict::NoWorse;
+    }
+
     let node = shard.0.node;
+    let disk = shard.0.health.own();
+    let status = shard.status();
+    let mut others: Vec<u64> = status.members.iter().map(|member| member.node).collect();
+    others.retain(|other| *other != node);
+    let answers = query_members(shard, &status, &others, disk, LeaderHealth::Working).await;
+
     let comparison = CongestionComparison {
         node,
         disk,
-        congested_link_count,
-        other_voters: status.voters.iter().filter(|voter| **voter != node).count(),
-        majority: majority(status),
-        peers,
+        congested_links: &congested_links,
+        others: &others,
+        answers: &answers,
     };
-
-    let mut findings = shard.0.health.findings.lock();
-    findings.congestion = comparison.verdict(findings.congestion);
-}
-
-/// See [`PeerHealth::is_serving`].
-fn is_serving(status: &ShardStatus) -> bool {
-    let health = &status.health;
-    health.can_serve
-        && health.has_caught_up == Some(true)
-        && !health.is_behind
-        && status.halted.is_none()
+    comparison.verdict(status.health.congestion)
 }
 
 /// Compares this replica's health, `own`, with that of its peers. If it is too sick or is drained,
@@ -657,21 +668,20 @@ fn newer_leader(node: u64, status: &ShardStatus, peers: &[(u64, PeerHealth)]) ->
     Some(Leader { node: leader, address: status.member(leader)?.address.clone() })
 }
 
-/// Reports this replica's health to the other voters, and collects theirs.
-async fn query_voters<M: Machine>(
+/// Reports this replica's health to the other members among `nodes`, and collects theirs.
+async fn query_members<M: Machine>(
     shard: &RaftGroup<M>,
     status: &ShardStatus,
+    nodes: &[u64],
     disk: DiskHealth,
     leader: LeaderHealth,
 ) -> Vec<(u64, PeerHealth)> {
     let node = shard.0.node;
     let time_limit = shard.0.health.timers.response_timeout();
 
-    let other_voters = status
-        .members
-        .iter()
-        .filter(|member| member.node != node && status.voters.contains(&member.node));
-    let queries = other_voters.map(|member| async move {
+    let others =
+        status.members.iter().filter(|member| member.node != node && nodes.contains(&member.node));
+    let queries = others.map(|member| async move {
         shard.0.transport.register_peer(member.node, &member.address);
         let request = Request::Health { node, disk, leader };
         let sent = shard.call_peer(ConnectionClass::Control, &member.address, request, time_limit);

@@ -41,6 +41,7 @@ mod status;
 mod urgency;
 mod write_pause;
 
+pub use congestion_verdict::CongestionVerdict;
 pub use errors::{Leader, ProposeError, ReadError, ShardError};
 pub use export::{ExportPart, ExportStream};
 pub(crate) use forward::{EncodedProposal, ProposalTarget, propose_at_leader};

@@ -134,12 +134,16 @@ fn reflection(audience: Audience) -> ReflectionBuilder<'static> {
     builder
 }
 
-/// Makes gRPC's health service report the same readiness as `/readyz`.
+/// Makes gRPC's health service and the other nodes see the same readiness as `/readyz`.
 async fn report_health(service: QueueService, reporter: HealthReporter) {
     let node = service.node();
     report_grpc_health(&reporter, &PUBLIC_SERVICES, node.shutdown(), || async {
         node.replica().wait_for_lookups().await;
-        node.not_ready_reasons().is_empty()
+        let is_ready = node.not_ready_reasons().is_empty();
+        node.replica().report_readiness(is_ready);
+        is_ready
     })
     .await;
+
+    node.replica().report_readiness(false);
 }

@@ -88,15 +88,21 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
 }
 
-/// Keeps gRPC's health equal to `/readyz`.
+/// Makes gRPC's health service and the other nodes see the same readiness as `/readyz`.
 async fn report_health(app_cell: AppCell, shutdown: Shutdown, reporter: HealthReporter) {
     let services = [redpacket_proto::ledger::v1::ledger_server::SERVICE_NAME];
     tercet_net::report_grpc_health(&reporter, &services, &shutdown, || async {
         let Some(app) = app_cell.get() else { return false };
         app.replica.wait_for_lookups().await;
-        app.not_ready_reasons().is_empty()
+        let is_ready = app.not_ready_reasons().is_empty();
+        app.replica.report_readiness(is_ready);
+        is_ready
     })
     .await;
+
+    if let Some(app) = app_cell.get() {
+        app.replica.report_readiness(false);
+    }
 }
 
 /// Runs the gRPC server. Returns only if it fails.
