@@ -19,7 +19,7 @@ pub(crate) const EXPECTED_CONNECTIONS: usize = 16_000;
 /// The limit of connections, divided by this, is kept free of protected clients. That reserve is
 /// for nodes, for probes, and for clients that have not authenticated yet.
 pub(crate) const UNPROTECTED_DIVISOR: usize = 16;
-/// The minimum size of that reserve. Each node has about five connections to each other one.
+/// The minimum size of that reserve. Each node has about six connections to each other one.
 pub(crate) const MIN_UNPROTECTED: usize = 32;
 /// Connections of one node that are protected whatever the number of clients.
 pub(crate) const MAX_CONNECTIONS_PER_NODE: usize = 256;

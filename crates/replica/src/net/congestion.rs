@@ -138,7 +138,8 @@ impl CongestionDetector {
 
     fn send_pings(&mut self, link: &Link) {
         for (class, multiplexer) in link.multiplexers.lock().iter() {
-            if !self.pings.contains_key(class)
+            if class.is_for_clients()
+                && !self.pings.contains_key(class)
                 && let Some(response) = multiplexer.ping_if_due()
             {
                 self.pings.insert(*class, Ping { sent_at: Instant::now(), response });

@@ -16,8 +16,11 @@ use super::vectored::VectoredMessage;
 pub enum ConnectionClass {
     /// Votes, heartbeats and other small requests.
     Control,
-    /// This crate's own requests to other members: forwarded proposals, read indexes and repairs.
+    /// Forwarded proposals and read indexes.
     Forward,
+    /// Deliveries of outboxes, and repairs. They can be large, and do not depend on which node a
+    /// client calls.
+    Background,
     /// Whole API calls that a server forwards with [`crate::RaftNode::forward_call`]. Some of them
     /// wait for a long time.
     ForwardedCall,
@@ -29,6 +32,11 @@ pub enum ConnectionClass {
 
 impl ConnectionClass {
     pub(super) const COUNT: usize = Self::Snapshot as usize + 1;
+
+    /// Whether the class carries work for the clients that have called this node.
+    pub(super) const fn is_for_clients(self) -> bool {
+        matches!(self, Self::Forward | Self::ForwardedCall)
+    }
 }
 
 /// Why a request has no response.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tercet_machine::{
-    Answer, Command, FeatureLevel, Layout as _, Machine, Reader, RequestId, ShardId,
+    Answer, Command, FeatureLevel, Layout as _, Machine, Reader, RequestId, ShardId, SystemCommand,
 };
 use tokio::time::timeout;
 
@@ -262,7 +262,11 @@ impl<T: ProposalTarget> LeaderRequest for ProposeRequest<'_, T> {
 
         let level = self.target.cluster_level();
         let message = Request::Propose { level, request, urgency, is_system, command };
-        replica_message(self.target.shard(), &message, time_left)
+        let class = match self.proposal.command {
+            Command::System(SystemCommand::Deliver { .. }) => ConnectionClass::Background,
+            _ => ConnectionClass::Forward,
+        };
+        replica_message(class, self.target.shard(), &message, time_left)
     }
 
     fn decode_response(&self, _: &Leader, response: Bytes) -> ProposalResult {
@@ -322,7 +326,8 @@ impl<M: Machine> LeaderRequest for ReadIndexRequest<'_, M> {
     }
 
     fn message(&self, _: Duration) -> LeaderMessage {
-        replica_message(self.shard.id(), &Request::ReadIndex, READ_INDEX_TIMEOUT)
+        let shard = self.shard.id();
+        replica_message(ConnectionClass::Forward, shard, &Request::ReadIndex, READ_INDEX_TIMEOUT)
     }
 
     fn decode_response(&self, _: &Leader, response: Bytes) -> Result<u64, ReadError> {
@@ -350,11 +355,11 @@ impl<M: Machine> LeaderRequest for ReadIndexRequest<'_, M> {
 }
 
 /// A message for the leader's replica of a shard.
-fn replica_message(shard: ShardId, request: &Request, time_limit: Duration) -> LeaderMessage {
-    LeaderMessage {
-        class: ConnectionClass::Forward,
-        bytes: request.encode(shard),
-        time_limit,
-        grace: DEPOSED_LEADER_GRACE,
-    }
+fn replica_message(
+    class: ConnectionClass,
+    shard: ShardId,
+    request: &Request,
+    time_limit: Duration,
+) -> LeaderMessage {
+    LeaderMessage { class, bytes: request.encode(shard), time_limit, grace: DEPOSED_LEADER_GRACE }
 }
