@@ -48,7 +48,10 @@ enum Comparison {
     Equal,
     Different,
     /// No difference was found, but some replicas were not compared.
-    Incomplete,
+    Incomplete {
+        /// A majority of each shard was compared.
+        has_majorities: bool,
+    },
 }
 
 /// Whether an audit passed. An audit without items has checked nothing, so it has not passed.
@@ -70,22 +73,35 @@ pub(crate) async fn run(options: &CommonOptions, args: AuditArgs) -> Result<bool
 /// Whether all invariants hold. `None` if that is unknown.
 fn verdict(reply: &AuditReply, comparison: Option<Comparison>) -> Option<bool> {
     let has_passed = audit_passed(reply);
-    if has_passed && comparison == Some(Comparison::Incomplete) {
+    if has_passed && is_incomplete(comparison) {
         return None;
     }
     Some(has_passed)
 }
 
-/// Runs a full audit on the first app node that answers, and adds the comparison of the replicas.
-/// Fails if no app node answers, or if the audit still fails after half a minute. It can pass
-/// although some replicas were not compared, so that a benchmark can check a cluster with faults.
+const fn is_incomplete(comparison: Option<Comparison>) -> bool {
+    matches!(comparison, Some(Comparison::Incomplete { .. }))
+}
+
+/// Runs a full audit on the first app node that answers, and adds the comparison of the replicas. A
+/// minority of each shard may be missing from it, so that a benchmark can check a cluster with
+/// faults.
+///
+/// Fails if no app node answers, if the audit still fails after half a minute, or if nothing is
+/// found but no majority of some shard was compared.
 pub async fn fetch(cluster: &ClusterFile) -> Result<AuditReply, Error> {
-    let (reply, _comparison) =
+    let (reply, comparison) =
         fetch_and_compare(cluster, AuditArgs { full: true, set: None }).await?;
+
+    if audit_passed(&reply) && comparison == Some(Comparison::Incomplete { has_majorities: false })
+    {
+        let text = "no majority of some shard was compared; see: tercet cluster status";
+        return Err(Error::Other(text.to_owned()));
+    }
     Ok(reply)
 }
 
-/// As [`fetch`]. Only a full audit has a comparison.
+/// Runs an audit on the first app node that answers. Only a full one has a comparison.
 async fn fetch_and_compare(
     cluster: &ClusterFile,
     args: AuditArgs,
@@ -100,7 +116,7 @@ async fn fetch_and_compare(
         Ok(hashes) => compare_replicas(&hashes),
         Err(error) if audit_passed(&reply) => return Err(error),
         // A broken invariant is shown in any case.
-        Err(error) => (Comparison::Incomplete, error.to_string()),
+        Err(error) => (Comparison::Incomplete { has_majorities: false }, error.to_string()),
     };
     add_comparison(&mut reply, comparison, detail);
     Ok((reply, Some(comparison)))
@@ -219,9 +235,11 @@ fn compare_replicas(hashes: &BTreeMap<u32, ShardHashes>) -> (Comparison, String)
     } else if let Some(first) = gaps.first() {
         let count = gaps.len();
         let text = format!("{count} of {total} shards were not fully compared, such as {first}");
-        (Comparison::Incomplete, text)
+        let has_majorities =
+            hashes.values().all(|shard| shard.hashes().count() > shard.replicas.len() / 2);
+        (Comparison::Incomplete { has_majorities }, text)
     } else if total == 0 {
-        (Comparison::Incomplete, "no replica responds".to_owned())
+        (Comparison::Incomplete { has_majorities: false }, "no replica responds".to_owned())
     } else {
         (Comparison::Equal, format!("{total} of {total} shards are equal on all replicas"))
     }
@@ -267,7 +285,7 @@ fn headline(reply: &AuditReply, comparison: Option<Comparison>, set: Option<u16>
             "{GOOD}ok{GOOD:#}: the ledger's {total} invariants hold{scope}; the replicas were not \
              compared, which --full does"
         ),
-        Some(Comparison::Incomplete) => format!(
+        Some(Comparison::Incomplete { .. }) => format!(
             "{WARNING}incomplete{WARNING:#}: {} of {total} invariants hold{scope}, and invariant \
              {REPLICAS_EQUAL_INVARIANT} is unknown",
             total - 1
@@ -277,8 +295,7 @@ fn headline(reply: &AuditReply, comparison: Option<Comparison>, set: Option<u16>
 }
 
 fn item_record(item: &AuditItem, comparison: Option<Comparison>) -> Record {
-    let is_unknown =
-        item.number == REPLICAS_EQUAL_INVARIANT && comparison == Some(Comparison::Incomplete);
+    let is_unknown = item.number == REPLICAS_EQUAL_INVARIANT && is_incomplete(comparison);
     let (ok, text) = if is_unknown {
         (None, "unknown")
     } else if item.ok {
@@ -301,6 +318,9 @@ mod tests {
     use super::Comparison::{Different, Equal, Incomplete};
     use super::*;
 
+    const MAJORITY: Comparison = Incomplete { has_majorities: true };
+    const MINORITY: Comparison = Incomplete { has_majorities: false };
+
     #[test]
     fn replicas_are_equal_only_if_all_were_compared() {
         let hash = |byte: u8| ReplicaHash::Hash(vec![byte; 32].into());
@@ -308,8 +328,9 @@ mod tests {
         let down = || ReplicaHash::Unreachable("down".to_owned());
         let table = [
             ([hash(1), hash(1), hash(1)], Equal, "1 of 1 shards are equal"),
-            ([hash(1), late(), hash(1)], Incomplete, "1 of 1 shards were not fully compared"),
-            ([hash(1), hash(1), down()], Incomplete, "shard 1: node a3: down"),
+            ([hash(1), late(), hash(1)], MAJORITY, "1 of 1 shards were not fully compared"),
+            ([hash(1), hash(1), down()], MAJORITY, "shard 1: node a3: down"),
+            ([hash(1), late(), down()], MINORITY, "shard 1: node a2: late"),
             ([hash(1), hash(2), down()], Different, "shard 1: a1 and a2 differ at index 5"),
         ];
         for (answers, expected, text) in table {
@@ -318,7 +339,7 @@ mod tests {
             let (comparison, detail) = compare_replicas(&hashes);
             assert!(comparison == expected && detail.contains(text), "{text}: {detail}");
         }
-        assert_eq!(compare_replicas(&BTreeMap::new()).0, Incomplete);
+        assert_eq!(compare_replicas(&BTreeMap::new()).0, MINORITY);
     }
 
     #[test]
@@ -328,8 +349,8 @@ mod tests {
             (true, None, Some(true), "1 invariants hold; the replicas were not compared"),
             (true, Some(Equal), Some(true), "all 2 invariants hold"),
             (true, Some(Different), Some(false), "1 of 2 invariants are broken"),
-            (true, Some(Incomplete), None, "1 of 2 invariants hold"),
-            (false, Some(Incomplete), Some(false), "1 of 2 invariants are broken"),
+            (true, Some(MAJORITY), None, "1 of 2 invariants hold"),
+            (false, Some(MAJORITY), Some(false), "1 of 2 invariants are broken"),
         ];
         for (ok, comparison, expected, headline) in table {
             let items = vec![AuditItem { number: 1, ok, ..AuditItem::default() }];
@@ -340,7 +361,7 @@ mod tests {
 
             let text = render(Output::Text, &reply, comparison, None);
             assert!(text.contains(headline), "{text}");
-            assert_eq!(text.contains("unknown"), comparison == Some(Incomplete), "{text}");
+            assert_eq!(text.contains("unknown"), comparison == Some(MAJORITY), "{text}");
 
             let json = render(Output::Json, &reply, comparison, None);
             let json: Value = serde_json::from_str(&json).expect("valid JSON");
