@@ -127,6 +127,11 @@ impl Links {
         Self { from, to, is_mutual: false, packets: Packets::All, effect: LinkEffect::Lose(400) }
     }
 
+    /// The way back is not affected.
+    pub(crate) fn in_one_direction(self) -> Self {
+        Self { is_mutual: false, ..self }
+    }
+
     fn affects(&self, from: u64, to: u64) -> bool {
         let is_listed = |from, to| self.from.contains(&from) && self.to.contains(&to);
         is_listed(from, to) || (self.is_mutual && is_listed(to, from))

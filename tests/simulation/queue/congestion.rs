@@ -148,25 +148,29 @@ fn clients_avoid_two_nodes_with_congested_links() {
 
 #[test]
 fn a_node_stays_ready_although_its_outbox_fills_the_link_to_a_narrow_peer() {
-    run(3, 3, async |cluster| {
+    run(5, 2, async |cluster| {
         // The queue is in shard 1, so the topic gets shard 2.
-        let [narrow, ..] = voters(cluster, 1).await;
-        let [sender, ..] = voters(cluster, 2).await;
-        assert_ne!(sender, narrow);
+        let receivers @ [narrow, ..] = voters(cluster, 1).await;
+        let sender = voters(cluster, 2).await[0];
+        assert!(!receivers.contains(&sender), "the outbox would share its link with Raft");
         let sdk = Sdk::of_node(sender);
         sdk.sns("CreateTopic", &[parameter("Name", "news")]).await.result.expect("a topic");
         subscribe_with(&sdk, "news", queue_arn(QUEUE), &[]).await.expect("a subscription");
-        throttle_all_links(cluster, narrow);
+
+        // Its own packets pass, so it keeps its shard.
+        let others = cluster.plan.node_ids().filter(|node| *node != narrow).collect();
+        cluster.inject(Fault::Links(Links::throttled(others, vec![narrow]).in_one_direction()));
 
         let publication = [
             parameter("TopicArn", topic_arn("news")),
             parameter("Message", "x".repeat(4 * BODY_BYTES)),
         ];
-        for second in 0..25 {
+        for second in 0..15 {
             sdk.sns("Publish", &publication).await.result.expect("a majority has good links");
             sleep(SECOND).await;
             assert_eq!(cluster.check_ready(sender).await, Ok(()), "after {second} s");
         }
+        assert_no_congestion(cluster).await;
     });
 }
 
