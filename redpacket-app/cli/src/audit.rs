@@ -83,20 +83,18 @@ const fn is_incomplete(comparison: Option<Comparison>) -> bool {
     matches!(comparison, Some(Comparison::Incomplete { .. }))
 }
 
-/// Runs a full audit on the first app node that answers, and adds the comparison of the replicas. A
-/// minority of each shard may be missing from it, so that a benchmark can check a cluster with
-/// faults.
-///
-/// Fails if no app node answers, if the audit still fails after half a minute, or if nothing is
-/// found but no majority of some shard was compared.
+/// Runs a full audit on the first app node that answers, and adds the comparison of the replicas.
+/// That passes if a majority of each shard was compared, so that a benchmark can check a cluster
+/// with faults. Fails if no app node answers, or if the audit still fails after half a minute.
 pub async fn fetch(cluster: &ClusterFile) -> Result<AuditReply, Error> {
-    let (reply, comparison) =
+    let (mut reply, comparison) =
         fetch_and_compare(cluster, AuditArgs { full: true, set: None }).await?;
 
-    if audit_passed(&reply) && comparison == Some(Comparison::Incomplete { has_majorities: false })
-    {
-        let text = "no majority of some shard was compared; see: tercet cluster status";
-        return Err(Error::Other(text.to_owned()));
+    if comparison == Some(Comparison::Incomplete { has_majorities: false }) {
+        reply.ok = false;
+        for item in &mut reply.items {
+            item.ok &= item.number != REPLICAS_EQUAL_INVARIANT;
+        }
     }
     Ok(reply)
 }

@@ -232,8 +232,10 @@ fn a_congested_node_returns_when_the_last_ready_one_begins_to_stop() {
         with_load(cluster, sleep(10 * SECOND)).await;
         let fault = DiskFault::Slow(9 * SECOND / 10);
         cluster.inject(Fault::Disk { node: sick_follower, fault });
-        let both_are_out = async || (unready_nodes(cluster).await.len() == 2).then_some(());
-        cluster.world.wait_for(both_are_out).await.expect("only the leader is ready");
+        let both_are_out = cluster
+            .world
+            .wait_for(async || (unready_nodes(cluster).await.len() == 2).then_some(()));
+        both_are_out.await.expect("only the leader is ready");
 
         // It serves for another three seconds.
         cluster.inject(Fault::Down { nodes: vec![leader], stop: Stop::Terminate });

@@ -54,7 +54,7 @@ impl RaftNode {
         if reasons.is_empty() && !self.can_serve_any_unit(&statuses, Lookups::Any) {
             reasons.push(self.why_no_unit_is_served(&statuses));
         }
-        if reasons.is_empty() && is_more_congested_than_peers(&statuses) {
+        if reasons.is_empty() && is_out_for_congestion(&statuses) {
             reasons.push("the links of this node to others are congested".to_owned());
         }
 
@@ -166,9 +166,7 @@ fn is_catching_up(status: &ShardStatus, is_early: bool) -> bool {
     }
 }
 
-/// Silence alone does not take out a leader that serves calls, or a congestion of all links would
-/// leave no node ready.
-fn is_more_congested_than_peers(statuses: &[ShardStatus]) -> bool {
+fn is_out_for_congestion(statuses: &[ShardStatus]) -> bool {
     let Some(directory) = statuses.iter().find(|status| status.shard == ShardId::DIRECTORY) else {
         return false;
     };
@@ -178,6 +176,8 @@ fn is_more_congested_than_peers(statuses: &[ShardStatus]) -> bool {
         .any(|status| status.shard != ShardId::DIRECTORY && status.role == Role::Leader);
     match directory.health.congestion {
         CongestionVerdict::NoWorse | CongestionVerdict::Irreplaceable => false,
+        // Silence alone does not take out such a leader, or a congestion of all links would leave
+        // no node ready.
         CongestionVerdict::PresumablyWorse => !serves_calls,
         CongestionVerdict::Worse => true,
     }
@@ -221,7 +221,7 @@ mod tests {
                 |(id, role)| ShardStatus { shard: ShardId(id), role, ..Default::default() };
             let mut statuses: Vec<_> = (0..).zip(roles).map(replica).collect();
             statuses[0].health.congestion = verdict;
-            assert_eq!(is_more_congested_than_peers(&statuses), expected, "{verdict:?}, {roles:?}");
+            assert_eq!(is_out_for_congestion(&statuses), expected, "{verdict:?}, {roles:?}");
         }
     }
 

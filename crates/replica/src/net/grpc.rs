@@ -173,7 +173,7 @@ impl Transport for GrpcTransport {
         link.count_request(class);
         traffic.count_request(request.len());
 
-        if class.is_for_clients() || class == ConnectionClass::Background {
+        if class.is_multiplexed() {
             let calls = self.forwarded_calls(class, &link);
             return Box::pin(async move {
                 let response = calls?.call(request, cluster_id).await?;

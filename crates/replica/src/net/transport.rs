@@ -16,11 +16,11 @@ use super::vectored::VectoredMessage;
 pub enum ConnectionClass {
     /// Votes, heartbeats and other small requests.
     Control,
-    /// Forwarded proposals and read indexes.
+    /// Read indexes, and forwarded proposals other than those of [`Self::Bulk`].
     Forward,
     /// Deliveries of outboxes, and repairs. They can be large, and do not depend on which node a
     /// client calls.
-    Background,
+    Bulk,
     /// Whole API calls that a server forwards with [`crate::RaftNode::forward_call`]. Some of them
     /// wait for a long time.
     ForwardedCall,
@@ -32,6 +32,11 @@ pub enum ConnectionClass {
 
 impl ConnectionClass {
     pub(super) const COUNT: usize = Self::Snapshot as usize + 1;
+
+    /// Whether one stream carries all requests of the class; see `multiplexer`.
+    pub(super) const fn is_multiplexed(self) -> bool {
+        matches!(self, Self::Forward | Self::Bulk | Self::ForwardedCall)
+    }
 
     /// Whether the class carries work for the clients that have called this node.
     pub(super) const fn is_for_clients(self) -> bool {

@@ -1,14 +1,18 @@
 //! Decides whether the fault of a congested link lies at this node, so that its clients should use
 //! other nodes. Either end of the link may be at fault, or all nodes may be overloaded.
 //!
-//! The *sound* nodes are others that have no congested links between them. This node is at fault if
-//! they are a majority of the cluster, and its link to one of them is congested.
+//! A group of other nodes is *sound* if they have no congested links between them. This node is at
+//! fault if its link to a member of a sound majority is congested. The exception is a single link
+//! that both of its ends report.
 //!
 //! Invariant: if the nodes answer in time, a node leaves the load balancer only while a sound one
 //! is ready.
 
 use crate::disk_health::DiskHealth;
 use crate::net::PeerHealth;
+
+/// So many sound nodes must answer for a firm verdict. The others may be dead.
+const MIN_WITNESSES: usize = 2;
 
 /// How this node's links compare with those of the other nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,7 +24,7 @@ pub enum CongestionVerdict {
     Irreplaceable,
     /// It is worse if the silent nodes are sound. Congestion can delay their answers.
     PresumablyWorse,
-    /// A majority has shown that it is sound, and no later answer has contradicted that.
+    /// Sound nodes have shown that the fault is its own, and no later answer has contradicted that.
     Worse,
 }
 
@@ -38,12 +42,10 @@ pub(super) struct CongestionComparison<'a> {
 
 impl CongestionComparison<'_> {
     pub(super) fn verdict(&self, last: CongestionVerdict) -> CongestionVerdict {
-        let node_count = self.others.len() + 1;
-        let majority = node_count / 2 + 1;
-        let sound = self.sound_nodes();
-        if sound.len() < majority || !self.is_at_fault(&sound) {
+        let mut groups = self.congested_links.iter().map(|peer| self.sound_group_with(*peer));
+        let Some(sound) = groups.find(|group| self.is_at_fault(group)) else {
             return CongestionVerdict::NoWorse;
-        }
+        };
 
         let answers: Vec<_> = sound.iter().filter_map(|node| self.answer_of(*node)).collect();
         let has_substitute = if self.answers.is_empty() {
@@ -56,37 +58,43 @@ impl CongestionComparison<'_> {
             return CongestionVerdict::Irreplaceable;
         }
 
-        if answers.len() >= majority || last == CongestionVerdict::Worse {
+        if answers.len() >= MIN_WITNESSES || last == CongestionVerdict::Worse {
             CongestionVerdict::Worse
         } else {
             CongestionVerdict::PresumablyWorse
         }
     }
 
-    /// Many other nodes that have no congested links between them. Those with the fewest such links
-    /// are chosen first. Of two ends with as many, the one that does not report the link is.
-    fn sound_nodes(&self) -> Vec<u64> {
+    /// A large sound group with `peer` in it: an independent set, which is chosen greedily. It is
+    /// empty if `peer` has left the cluster.
+    fn sound_group_with(&self, peer: u64) -> Vec<u64> {
+        if !self.others.contains(&peer) {
+            return Vec::new();
+        }
+
         let mut candidates = self.others.to_vec();
+        candidates.retain(|node| *node != peer);
         candidates.sort_by_cached_key(|node| {
-            let links = self.others.iter().filter(|other| self.is_congested(*node, **other));
-            (links.count(), self.reports_of(*node).len())
+            self.others.iter().filter(|other| self.is_congested(*node, **other)).count()
         });
 
-        let mut sound = Vec::new();
+        let mut group = vec![peer];
         for node in candidates {
-            if !sound.iter().any(|other| self.is_congested(node, *other)) {
-                sound.push(node);
+            if !group.iter().any(|member| self.is_congested(node, *member)) {
+                group.push(node);
             }
         }
-        sound
+        group
     }
 
-    /// A single link that both of its ends report says nothing about either.
+    /// `sound` has a member to which this node's link is congested.
     fn is_at_fault(&self, sound: &[u64]) -> bool {
-        if !sound.iter().any(|node| self.congested_links.contains(node)) {
+        let node_count = self.others.len() + 1;
+        if sound.len() <= node_count / 2 {
             return false;
         }
 
+        // A single link that both of its ends report says nothing about either.
         let affected: Vec<_> =
             sound.iter().filter(|node| self.is_congested(self.node, **node)).collect();
         match affected[..] {
@@ -166,7 +174,7 @@ mod tests {
     #[test]
     fn a_node_is_worse_only_if_the_fault_is_its_own() {
         type Reports = &'static [&'static [u64]];
-        let table: [(&str, Reports, &[u64]); 12] = [
+        let table: [(&str, Reports, &[u64]); 13] = [
             ("no congestion", &[&[], &[], &[]], &[]),
             ("a narrow follower", &[&[2], &[], &[]], &[1]),
             ("a narrow leader", &[&[2, 3], &[1], &[1]], &[1]),
@@ -177,6 +185,7 @@ mod tests {
             ("an overloaded leader of five", &[&[], &[1], &[1], &[1], &[1]], &[]),
             ("two overloaded leaders of five", &[&[2], &[1], &[1, 2], &[1, 2], &[1, 2]], &[]),
             ("two narrow followers", &[&[3], &[3], &[], &[], &[]], &[1, 2]),
+            ("a narrow zone", &[&[4], &[4], &[4], &[], &[], &[], &[], &[], &[]], &[1, 2, 3]),
             ("two narrow leaders", &[&[2, 3], &[1, 3], &[1, 2], &[1, 2], &[1, 2]], &[1, 2]),
             ("a narrow leader and follower", &[&[3], &[1, 3], &[1], &[1], &[1]], &[1, 2]),
         ];
@@ -187,20 +196,33 @@ mod tests {
 
     #[test]
     fn at_most_one_of_four_nodes_is_worse_whatever_they_report() {
-        const NODES: u64 = 4;
-        for bits in 0..1_u64 << (NODES * NODES) {
-            let links_of = |node: u64| -> Vec<u64> {
-                let is_set = |other: u64| (bits >> ((node - 1) * NODES + other - 1)) & 1 == 1;
-                (1..=NODES).filter(|other| is_set(*other)).collect()
-            };
-            let reports: Vec<_> = (1..=NODES).map(links_of).collect();
-            if (1..).zip(&reports).any(|(node, links)| links.contains(&node)) {
-                continue;
+        let nodes: [usize; 4] = [1, 2, 3, 4];
+        let mut links: Vec<_> = nodes.iter().flat_map(|from| nodes.map(|to| (*from, to))).collect();
+        links.retain(|(from, to)| from != to);
+
+        for choice in 0..1_u32 << links.len() {
+            let mut reports = vec![Vec::new(); nodes.len()];
+            for (bit, (from, to)) in links.iter().enumerate() {
+                if (choice >> bit) & 1 == 1 {
+                    reports[from - 1].push(*to as u64);
+                }
             }
 
             let reports: Vec<_> = reports.iter().map(Vec::as_slice).collect();
             assert!(worse_nodes(&reports).len() <= 1, "{reports:?}");
         }
+    }
+
+    #[test]
+    fn a_dead_member_does_not_weaken_the_verdict() {
+        let comparison = CongestionComparison {
+            node: 1,
+            disk: DiskHealth::Healthy,
+            congested_links: &[2, 3],
+            others: &[2, 3, 4],
+            answers: &[(2, fit(&[1])), (3, fit(&[1]))],
+        };
+        assert_eq!(comparison.verdict(NoWorse), Worse);
     }
 
     #[test]

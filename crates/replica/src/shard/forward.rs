@@ -263,7 +263,7 @@ impl<T: ProposalTarget> LeaderRequest for ProposeRequest<'_, T> {
         let level = self.target.cluster_level();
         let message = Request::Propose { level, request, urgency, is_system, command };
         let class = match self.proposal.command {
-            Command::System(SystemCommand::Deliver { .. }) => ConnectionClass::Background,
+            Command::System(SystemCommand::Deliver { .. }) => ConnectionClass::Bulk,
             _ => ConnectionClass::Forward,
         };
         replica_message(class, self.target.shard(), &message, time_left)

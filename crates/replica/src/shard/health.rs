@@ -368,7 +368,10 @@ async fn compare_congestion_each_tick<M: Machine>(shard: &RaftGroup<M>) {
         shard.0.ticker.tick().await;
 
         let verdict = compare_congestion(shard).await;
-        shard.0.health.findings.lock().congestion = verdict;
+        let last = std::mem::replace(&mut shard.0.health.findings.lock().congestion, verdict);
+        if verdict != last {
+            tracing::info!(?verdict, "compared the congested links with those of the other nodes");
+        }
     }
 }
 

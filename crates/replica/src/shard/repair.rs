@@ -191,8 +191,7 @@ async fn repair_body<M: Machine>(shard: &RaftGroup<M>, body: BodyRef) -> FetchRe
     let mut outcome = FetchResult::Missing;
     for (_, address) in shard.members().into_iter().filter(|(node, _)| *node != shard.0.node) {
         let request = Request::Body { body };
-        let sent =
-            shard.call_peer(ConnectionClass::Background, &address, request, FETCH_BODY_TIMEOUT);
+        let sent = shard.call_peer(ConnectionClass::Bulk, &address, request, FETCH_BODY_TIMEOUT);
         let Ok(response) = sent.await else {
             outcome = FetchResult::Unknown;
             continue;
@@ -258,15 +257,10 @@ impl<M: Machine> PeerLogReader<M> {
 
     async fn fetch_from(&self, address: &str, index: u64) -> Option<Entry> {
         let request = Request::Entry { index }.encode(self.id);
-        let response = call(
-            &*self.transport,
-            ConnectionClass::Background,
-            address,
-            request,
-            FETCH_ENTRY_TIMEOUT,
-        )
-        .await
-        .ok()?;
+        let response =
+            call(&*self.transport, ConnectionClass::Bulk, address, request, FETCH_ENTRY_TIMEOUT)
+                .await
+                .ok()?;
 
         let entry = codec::read_entry(&read_optional_bytes(response, MAX_MESSAGE_BYTES)?).ok()?;
         if entry.log_id.index == index { Some(entry) } else { None }
