@@ -16,7 +16,7 @@ check:
     cluster/cargo clippy --workspace --all-targets --all-features -- -D warnings
     cluster/cargo test --package tercet-tests --test tidy -- --quiet
 
-# Run all checks and tests, as CI does.
+# Run the checks and tests that a change must pass.
 ci:
     .ci/run
 

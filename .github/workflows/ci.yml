@@ -16,7 +16,11 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        command: [.ci/run, tests/run --long]
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -33,4 +37,4 @@ jobs:
       # The runner's default compiler predates C23.
       - run: sudo ln -s "$(command -v gcc-14)" /usr/local/bin/cc
       - run: .github/install-toolchains
-      - run: .ci/run
+      - run: ${{ matrix.command }}
