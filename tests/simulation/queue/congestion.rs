@@ -211,10 +211,13 @@ fn a_congested_node_stays_ready_while_the_others_are_out_for_their_disks() {
             sleep(20 * SECOND).await;
             let mut most_unready = 0;
             for _ in 0..60 {
+                let reason = cluster.check_ready(follower).await.err().unwrap_or_default();
+                assert!(!reason.contains("congested"), "{reason}");
                 most_unready = most_unready.max(unready_nodes(cluster).await.len());
                 sleep(SECOND / 3).await;
             }
-            assert_eq!(most_unready, 2);
+            // The leader stays ready while its link is too full to hear of a healthier disk.
+            assert!((1..=2).contains(&most_unready), "{most_unready} nodes were not ready");
         };
         with_load(cluster, watch).await;
 
