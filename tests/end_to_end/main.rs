@@ -27,6 +27,7 @@ mod failed_calls;
 mod failing_disk;
 mod fixtures;
 mod flows;
+mod host_names;
 mod hostile;
 mod hostile_team;
 mod http2_floods;

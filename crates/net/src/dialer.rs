@@ -5,11 +5,15 @@ use std::io;
 use tercet_runtime::TcpStream;
 use tercet_tls::{Dialer, Stream};
 
+use crate::resolver::resolve;
+
 /// Opens a TCP connection to `address` (host:port). In a simulation it is a simulated one.
 ///
-/// Fails if the address cannot be resolved or reached.
+/// While a name does not resolve, its last known addresses are used. Fails if there are none, or if
+/// none can be reached.
 pub async fn dial(address: String) -> io::Result<Box<dyn Stream>> {
-    let stream = TcpStream::connect(address).await?;
+    let addresses = resolve(address).await?;
+    let stream = TcpStream::connect(addresses.as_slice()).await?;
     stream.set_nodelay()?;
     Ok(Box::new(stream))
 }

@@ -30,6 +30,7 @@ mod peer_stream;
 mod proxies;
 mod request_body;
 mod request_messages;
+mod resolver;
 mod schema;
 mod server_connection;
 mod shutdown;

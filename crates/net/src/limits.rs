@@ -76,3 +76,8 @@ const _: () = assert!(EXPECTED_CONNECTIONS - EXPECTED_CONNECTIONS / UNPROTECTED_
 pub(crate) const READY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The same while it is not, so that clients return soon.
 pub(crate) const UNREADY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// A connection waits this long for the lookup of a name, before it takes the last known addresses.
+/// That leaves a node most of its half second for connecting.
+pub(crate) const STALE_ADDRESS_DELAY: Duration = Duration::from_millis(100);
+/// The addresses of so many names are remembered. A further one evicts the oldest.
+pub(crate) const MAX_REMEMBERED_NAMES: usize = 1_024;

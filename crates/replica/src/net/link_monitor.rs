@@ -397,7 +397,7 @@ impl Prober {
         Finding { link: self.link, route, is_direct_working }
     }
 
-    /// If no new connection can be opened, as without DNS, an open one may still work.
+    /// If no new connection can be opened, as without free descriptors, an open one may still work.
     async fn find_usable_route(&self, current: Route) -> Option<Route> {
         let open = self.link.channels.lock().get(&ConnectionClass::ForwardedCall).cloned();
         let mut fallback = pin!(maybe_done(self.probe_channel(open, PROBE_TIMEOUT_FACTOR)));
