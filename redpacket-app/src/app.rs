@@ -143,8 +143,12 @@ impl App {
     }
 
     /// Why a load balancer should send no requests to this node. It is ready if the list is empty.
-    pub(crate) fn not_ready_reasons(&self) -> Vec<String> {
-        let mut reasons = self.replica.not_ready_reasons();
+    /// With `only_set`, the load balancer chooses among the nodes of that set.
+    pub(crate) fn not_ready_reasons(&self, only_set: Option<SetId>) -> Vec<String> {
+        let mut reasons = match only_set {
+            Some(set) => self.replica.not_ready_reasons_for(set.packet_shard()),
+            None => self.replica.not_ready_reasons(),
+        };
 
         let mut voting = self.replica.status();
         voting.retain(|status| !status.is_damaged && status.voters.contains(&self.replica.node()));

@@ -26,6 +26,8 @@ mod plan;
 mod planted_bugs;
 mod probes;
 #[cfg(feature = "slow")]
+mod readiness;
+#[cfg(feature = "slow")]
 mod recoveries;
 #[cfg(feature = "slow")]
 mod redirections;

@@ -29,6 +29,13 @@ enum Lookups {
     Recent,
 }
 
+/// The nodes among which a load balancer chooses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Alternatives {
+    AllNodes,
+    VotersOf(ShardId),
+}
+
 impl RaftNode {
     /// Waits briefly until this node has looked up the leaders of other shards. Call this before
     /// [`Self::not_ready_reasons`], unless that is polled. A node that votes in no working shard
@@ -46,15 +53,27 @@ impl RaftNode {
     /// Why this node should get no requests. It is ready if the list is empty.
     #[must_use]
     pub fn not_ready_reasons(&self) -> Vec<String> {
+        self.not_ready_reasons_among(Alternatives::AllNodes)
+    }
+
+    /// As [`Self::not_ready_reasons`], for a load balancer that chooses among the voters of
+    /// `shard`. That other nodes would serve better is no reason then.
+    #[must_use]
+    pub fn not_ready_reasons_for(&self, shard: ShardId) -> Vec<String> {
+        self.not_ready_reasons_among(Alternatives::VotersOf(shard))
+    }
+
+    fn not_ready_reasons_among(&self, alternatives: Alternatives) -> Vec<String> {
         let statuses = self.status();
-        let mut reasons: Vec<String> = statuses.iter().filter_map(replica_fault).collect();
+        let mut reasons: Vec<String> =
+            statuses.iter().filter_map(|status| replica_fault(status, alternatives)).collect();
         if !self.was_ready.load(Ordering::Relaxed) {
             reasons.extend(self.start_up_reasons(&statuses));
         }
         if reasons.is_empty() && !self.can_serve_any_unit(&statuses, Lookups::Any) {
             reasons.push(self.why_no_unit_is_served(&statuses));
         }
-        if reasons.is_empty() && is_out_for_congestion(&statuses) {
+        if reasons.is_empty() && is_out_for_congestion(&statuses, alternatives) {
             reasons.push("the links of this node to others are congested".to_owned());
         }
 
@@ -166,7 +185,7 @@ fn is_catching_up(status: &ShardStatus, is_early: bool) -> bool {
     }
 }
 
-fn is_out_for_congestion(statuses: &[ShardStatus]) -> bool {
+fn is_out_for_congestion(statuses: &[ShardStatus], alternatives: Alternatives) -> bool {
     let Some(directory) = statuses.iter().find(|status| status.shard == ShardId::DIRECTORY) else {
         return false;
     };
@@ -174,22 +193,33 @@ fn is_out_for_congestion(statuses: &[ShardStatus]) -> bool {
     let serves_calls = statuses
         .iter()
         .any(|status| status.shard != ShardId::DIRECTORY && status.role == Role::Leader);
-    match directory.health.congestion {
-        CongestionVerdict::NoWorse | CongestionVerdict::Irreplaceable => false,
+    let substitutes = match &directory.health.congestion {
+        CongestionVerdict::NoWorse | CongestionVerdict::Irreplaceable => return false,
         // Silence alone does not take out such a leader, or a congestion of all links would leave
         // no node ready.
-        CongestionVerdict::PresumablyWorse => !serves_calls,
-        CongestionVerdict::Worse => true,
-    }
+        CongestionVerdict::PresumablyWorse { .. } if serves_calls => return false,
+        CongestionVerdict::PresumablyWorse { substitutes }
+        | CongestionVerdict::Worse { substitutes } => substitutes,
+    };
+
+    let Alternatives::VotersOf(shard) = alternatives else { return true };
+    statuses.iter().any(|status| {
+        status.shard == shard && status.voters.iter().any(|node| substitutes.contains(node))
+    })
 }
 
 /// What makes the node unfit although it may reach a leader.
-fn replica_fault(status: &ShardStatus) -> Option<String> {
+fn replica_fault(status: &ShardStatus, alternatives: Alternatives) -> Option<String> {
+    let are_peers_alternatives = match alternatives {
+        Alternatives::AllNodes => true,
+        Alternatives::VotersOf(shard) => shard == status.shard,
+    };
+
     // Every call needs this node's replica of the directory.
     let is_directory = status.shard == ShardId::DIRECTORY;
     let reason = if status.role == Role::Stopped {
         "the replica has stopped"
-    } else if status.health.has_healthier_peer {
+    } else if status.health.has_healthier_peer && are_peers_alternatives {
         "the disk of this node hangs, is slow or is nearly full"
     } else if is_directory && status.is_non_member {
         "this node is not a member of the cluster"
@@ -209,19 +239,23 @@ mod tests {
 
     #[test]
     fn silence_takes_out_a_congested_node_only_if_it_serves_no_calls() {
+        let presumably_worse = CongestionVerdict::PresumablyWorse { substitutes: [2].into() };
+        let worse = CongestionVerdict::Worse { substitutes: [2].into() };
         // The verdict, the roles in the directory and in another shard, and whether it is out.
         let table = [
             (CongestionVerdict::Irreplaceable, [Role::Follower, Role::Follower], false),
-            (CongestionVerdict::PresumablyWorse, [Role::Leader, Role::Follower], true),
-            (CongestionVerdict::PresumablyWorse, [Role::Follower, Role::Leader], false),
-            (CongestionVerdict::Worse, [Role::Follower, Role::Leader], true),
+            (presumably_worse.clone(), [Role::Leader, Role::Follower], true),
+            (presumably_worse, [Role::Follower, Role::Leader], false),
+            (worse, [Role::Follower, Role::Leader], true),
         ];
         for (verdict, roles, expected) in table {
             let replica =
                 |(id, role)| ShardStatus { shard: ShardId(id), role, ..Default::default() };
             let mut statuses: Vec<_> = (0..).zip(roles).map(replica).collect();
-            statuses[0].health.congestion = verdict;
-            assert_eq!(is_out_for_congestion(&statuses), expected, "{verdict:?}, {roles:?}");
+            statuses[0].health.congestion = verdict.clone();
+
+            let is_out = is_out_for_congestion(&statuses, Alternatives::AllNodes);
+            assert_eq!(is_out, expected, "{verdict:?}, {roles:?}");
         }
     }
 
@@ -244,7 +278,7 @@ mod tests {
             for (shard, expected) in [(0, reason), (1, if is_general { reason } else { "" })] {
                 let mut status = ShardStatus { shard: ShardId(shard), ..ShardStatus::default() };
                 change(&mut status);
-                let found = replica_fault(&status).unwrap_or_default();
+                let found = replica_fault(&status, Alternatives::AllNodes).unwrap_or_default();
                 assert!(found.contains(expected), "{status:?}: {found}");
                 assert_eq!(found.is_empty(), expected.is_empty(), "{status:?}: {found}");
             }

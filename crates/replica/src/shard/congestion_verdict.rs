@@ -8,24 +8,33 @@
 //! Invariant: if the nodes answer in time, a node leaves the load balancer only while a sound one
 //! is ready.
 
+use std::collections::BTreeSet;
+
 use crate::disk_health::DiskHealth;
 use crate::net::PeerHealth;
 
 /// So many sound nodes must answer for a firm verdict. The others may be dead.
 const MIN_WITNESSES: usize = 2;
 
-/// How this node's links compare with those of the other nodes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// How this node's links compare with those of the other nodes. Its *substitutes* are the sound
+/// nodes that can take its clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum CongestionVerdict {
     /// No link is congested, or nothing shows that the fault is this node's.
     #[default]
     NoWorse,
-    /// It may be worse, but the last answers have shown no node that can take its clients.
+    /// It may be worse, but the last answers have shown no substitute.
     Irreplaceable,
     /// It is worse if the silent nodes are sound. Congestion can delay their answers.
-    PresumablyWorse,
+    PresumablyWorse {
+        /// Their node ids. There is at least one.
+        substitutes: BTreeSet<u64>,
+    },
     /// Sound nodes have shown that the fault is its own, and no later answer has contradicted that.
-    Worse,
+    Worse {
+        /// Their node ids. There is at least one.
+        substitutes: BTreeSet<u64>,
+    },
 }
 
 /// What one exchange of health with the other nodes has found.
@@ -41,28 +50,45 @@ pub(super) struct CongestionComparison<'a> {
 }
 
 impl CongestionComparison<'_> {
-    pub(super) fn verdict(&self, last: CongestionVerdict) -> CongestionVerdict {
-        let mut groups = self.congested_links.iter().map(|peer| self.sound_group_with(*peer));
-        let Some(sound) = groups.find(|group| self.is_at_fault(group)) else {
+    pub(super) fn verdict(&self, last: &CongestionVerdict) -> CongestionVerdict {
+        let groups = self.congested_links.iter().map(|peer| self.sound_group_with(*peer));
+        let sound: BTreeSet<u64> =
+            groups.filter(|group| self.is_at_fault(group)).flatten().collect();
+        if sound.is_empty() {
             return CongestionVerdict::NoWorse;
-        };
-
-        let answers: Vec<_> = sound.iter().filter_map(|node| self.answer_of(*node)).collect();
-        let has_substitute = if self.answers.is_empty() {
-            last != CongestionVerdict::Irreplaceable
-        } else {
-            // A node with a sicker disk is about to fail its readiness.
-            answers.iter().any(|peer| peer.is_ready && peer.disk <= self.disk)
-        };
-        if !has_substitute {
-            return CongestionVerdict::Irreplaceable;
         }
 
-        if answers.len() >= MIN_WITNESSES || last == CongestionVerdict::Worse {
-            CongestionVerdict::Worse
+        let witnesses = sound.iter().filter(|node| self.answer_of(**node).is_some()).count();
+        let substitutes = self.substitutes_among(sound, last);
+        if substitutes.is_empty() {
+            CongestionVerdict::Irreplaceable
+        } else if witnesses >= MIN_WITNESSES || matches!(last, CongestionVerdict::Worse { .. }) {
+            CongestionVerdict::Worse { substitutes }
         } else {
-            CongestionVerdict::PresumablyWorse
+            CongestionVerdict::PresumablyWorse { substitutes }
         }
+    }
+
+    /// If all nodes are silent, the `last` verdict has the latest news of them.
+    fn substitutes_among(
+        &self,
+        mut sound: BTreeSet<u64>,
+        last: &CongestionVerdict,
+    ) -> BTreeSet<u64> {
+        if self.answers.is_empty() {
+            return match last {
+                CongestionVerdict::NoWorse => sound,
+                CongestionVerdict::Irreplaceable => BTreeSet::new(),
+                CongestionVerdict::PresumablyWorse { substitutes }
+                | CongestionVerdict::Worse { substitutes } => substitutes.clone(),
+            };
+        }
+
+        // A node with a sicker disk is about to fail its readiness.
+        sound.retain(|node| {
+            self.answer_of(*node).is_some_and(|peer| peer.is_ready && peer.disk <= self.disk)
+        });
+        sound
     }
 
     /// A large sound group with `peer` in it: an independent set, which is chosen greedily. It is
@@ -148,6 +174,14 @@ mod tests {
         PeerHealth { disk: DiskHealth::Slow, ..fit(&[]) }
     }
 
+    fn worse(substitutes: &[u64]) -> CongestionVerdict {
+        Worse { substitutes: substitutes.iter().copied().collect() }
+    }
+
+    fn presumably_worse(substitutes: &[u64]) -> CongestionVerdict {
+        PresumablyWorse { substitutes: substitutes.iter().copied().collect() }
+    }
+
     /// The nodes that find themselves worse if all answer. `reports` has the congested links of
     /// each node, beginning with node 1.
     fn worse_nodes(reports: &[&[u64]]) -> Vec<u64> {
@@ -164,7 +198,7 @@ mod tests {
                 others: &others,
                 answers: &answers,
             };
-            if comparison.verdict(NoWorse) == Worse {
+            if matches!(comparison.verdict(&NoWorse), Worse { .. }) {
                 worse.push(*node);
             }
         }
@@ -222,20 +256,33 @@ mod tests {
             others: &[2, 3, 4],
             answers: &[(2, fit(&[1])), (3, fit(&[1]))],
         };
-        assert_eq!(comparison.verdict(NoWorse), Worse);
+        assert_eq!(comparison.verdict(&NoWorse), worse(&[2, 3]));
+    }
+
+    #[test]
+    fn the_substitute_may_be_in_any_sound_group() {
+        // Nodes 2 and 3 are in different groups, and only node 3 is ready.
+        let comparison = CongestionComparison {
+            node: 1,
+            disk: DiskHealth::Healthy,
+            congested_links: &[2, 3],
+            others: &[2, 3, 4, 5],
+            answers: &[(2, unready()), (3, fit(&[2])), (4, unready()), (5, unready())],
+        };
+        assert_eq!(comparison.verdict(&NoWorse), worse(&[3]));
     }
 
     #[test]
     fn a_node_is_worse_only_while_another_can_take_its_clients() {
         // The answers of nodes 2 and 3, and the last and the new verdict of node 1.
         let table = [
-            ("one substitute", vec![unready(), fit(&[])], NoWorse, Worse),
-            ("no substitute", vec![unready(), sick()], Worse, Irreplaceable),
-            ("no known substitute", vec![unready()], Worse, Irreplaceable),
+            ("one substitute", vec![unready(), fit(&[])], NoWorse, worse(&[3])),
+            ("no substitute", vec![unready(), sick()], worse(&[3]), Irreplaceable),
+            ("no known substitute", vec![unready()], worse(&[3]), Irreplaceable),
             ("silence without a substitute", vec![], Irreplaceable, Irreplaceable),
-            ("silence", vec![], NoWorse, PresumablyWorse),
-            ("lasting silence", vec![fit(&[])], PresumablyWorse, PresumablyWorse),
-            ("silence after answers", vec![], Worse, Worse),
+            ("silence", vec![], NoWorse, presumably_worse(&[2, 3])),
+            ("one answer", vec![fit(&[])], presumably_worse(&[2, 3]), presumably_worse(&[2])),
+            ("silence after answers", vec![], worse(&[3]), worse(&[3])),
         ];
         for (case, answers, last, expected) in table {
             let answers: Vec<_> = (2..).zip(answers).collect();
@@ -246,7 +293,7 @@ mod tests {
                 others: &[2, 3],
                 answers: &answers,
             };
-            assert_eq!(comparison.verdict(last), expected, "{case}");
+            assert_eq!(comparison.verdict(&last), expected, "{case}");
         }
     }
 }

@@ -26,6 +26,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::mem::{discriminant, replace};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -53,7 +54,7 @@ use crate::timers::RaftTimers;
 const LEADERLESS_FACTOR: u32 = 2;
 
 /// The part of a [`ShardStatus`] that says whether the replica works.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaHealth {
     /// Whether the replica has applied all that was committed before its start. `None` until a
     /// leader has said how much that is.
@@ -87,6 +88,7 @@ pub(super) struct HealthState {
     /// caught up, because it never exceeds the follower's log.
     first_read_index: OnceLock<u64>,
     findings: Mutex<Findings>,
+    congestion: Mutex<CongestionVerdict>,
     commit_times: Mutex<CommitTimes>,
     /// The last report of each sick member, and when it arrived.
     sick_peers: Mutex<BTreeMap<u64, (DiskHealth, Instant)>>,
@@ -112,7 +114,6 @@ struct Findings {
     /// The last report of a leader that cannot serve calls.
     leader_report: Option<LeaderReport>,
     has_healthier_peer: bool,
-    congestion: CongestionVerdict,
 }
 
 #[derive(Clone, Copy)]
@@ -152,6 +153,7 @@ impl HealthState {
             timers,
             first_read_index: OnceLock::new(),
             findings: Mutex::default(),
+            congestion: Mutex::default(),
             commit_times: Mutex::default(),
             sick_peers: Mutex::default(),
         }
@@ -284,6 +286,7 @@ impl<M: Machine> RaftGroup<M> {
         let is_led = status.leader.is_some() && !is_cut_off;
 
         let findings = *state.findings.lock();
+        let congestion = state.congestion.lock().clone();
         let stall = findings.apply.duration().max(findings.commit.duration());
         ReplicaHealth {
             has_caught_up: state.first_read_index.get().map(|index| status.applied >= *index),
@@ -293,7 +296,7 @@ impl<M: Machine> RaftGroup<M> {
             lacks_entries: state.is_behind(status.committed),
             is_stalled: stall >= state.timers.hanging_after(),
             has_healthier_peer: findings.has_healthier_peer,
-            congestion: findings.congestion,
+            congestion,
             lacks_space: status.role == Role::Leader && self.check_known_space().is_err(),
         }
     }
@@ -368,8 +371,8 @@ async fn compare_congestion_each_tick<M: Machine>(shard: &RaftGroup<M>) {
         shard.0.ticker.tick().await;
 
         let verdict = compare_congestion(shard).await;
-        let last = std::mem::replace(&mut shard.0.health.findings.lock().congestion, verdict);
-        if verdict != last {
+        let last = replace(&mut *shard.0.health.congestion.lock(), verdict.clone());
+        if discriminant(&verdict) != discriminant(&last) {
             tracing::info!(?verdict, "compared the congested links with those of the other nodes");
         }
     }
@@ -513,7 +516,7 @@ async fn compare_congestion<M: Machine>(shard: &RaftGroup<M>) -> CongestionVerdi
         others: &others,
         answers: &answers,
     };
-    comparison.verdict(status.health.congestion)
+    comparison.verdict(&status.health.congestion)
 }
 
 /// Compares this replica's health, `own`, with that of its peers. If it is too sick or is drained,

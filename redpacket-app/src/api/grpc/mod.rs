@@ -94,7 +94,7 @@ async fn report_health(app_cell: AppCell, shutdown: Shutdown, reporter: HealthRe
     tercet_net::report_grpc_health(&reporter, &services, &shutdown, || async {
         let Some(app) = app_cell.get() else { return false };
         app.replica.wait_for_lookups().await;
-        let is_ready = app.not_ready_reasons().is_empty();
+        let is_ready = app.not_ready_reasons(None).is_empty();
         app.replica.report_readiness(is_ready);
         is_ready
     })

@@ -141,9 +141,9 @@ async fn ready(
         (Some(app), Some(set)) if !app.sets.can_serve_here(set) => {
             vec![format!("this node does not serve set {set}")]
         }
-        (Some(app), _) => {
+        (Some(app), only_set) => {
             app.replica.wait_for_lookups().await;
-            app.not_ready_reasons()
+            app.not_ready_reasons(only_set)
         }
     };
 
