@@ -2,7 +2,8 @@
 //!
 //! A server opens connections at any time, such as for its first delivery to a peer, or after an
 //! election. These must not depend on DNS. So each connection asks the system's resolver, and takes
-//! the last known addresses if that fails or is slow. RFC 8767 calls this "serving stale data".
+//! the last known addresses if that fails or is slow.
+//! They never expire, because a name server that has lost its zone denies the name as well.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,6 +11,7 @@ use std::net::SocketAddr;
 
 use parking_lot::Mutex;
 use tokio::net::lookup_host;
+use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
 use crate::limits::{MAX_REMEMBERED_NAMES, STALE_ADDRESS_DELAY};
@@ -31,11 +33,20 @@ pub(crate) async fn resolve(address: String) -> io::Result<Vec<SocketAddr>> {
 /// The last successful lookup of each name.
 struct KnownNames(Mutex<BTreeMap<String, KnownName>>);
 
+#[derive(Clone)]
 struct KnownName {
     addresses: Vec<SocketAddr>,
     resolved_at: Instant,
     /// A later lookup has failed, and that has been logged.
     is_stale: bool,
+    /// The task of the last lookup.
+    lookup: Option<AbortHandle>,
+}
+
+impl KnownName {
+    fn is_being_looked_up(&self) -> bool {
+        self.lookup.as_ref().is_some_and(|task| !task.is_finished())
+    }
 }
 
 impl KnownNames {
@@ -48,23 +59,39 @@ impl KnownNames {
         name: String,
         lookup: impl Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
     ) -> io::Result<Vec<SocketAddr>> {
-        let known = self.0.lock().get(&name).map(|known| known.addresses.clone());
+        // A lookup that hangs keeps a thread of the pool that storage also uses.
+        let known = self.0.lock().get(&name).cloned();
+        if let Some(known) = &known
+            && known.is_being_looked_up()
+        {
+            return Ok(known.addresses.clone());
+        }
 
         // The task outlives the wait, so that a late result serves the next connection.
-        let lookup = tercet_runtime::spawn(async move {
-            let result = lookup.await;
-            match &result {
-                Ok(addresses) => self.remember(name, addresses.clone()),
-                Err(error) => self.mark_stale(&name, error),
-            }
-            result
-        });
-
-        let Some(known) = known else { return lookup.await? };
-        match timeout(STALE_ADDRESS_DELAY, lookup).await {
-            Ok(Ok(Ok(addresses))) => Ok(addresses),
-            _ => Ok(known),
+        let task = tercet_runtime::spawn(self.record(name.clone(), lookup));
+        let Some(known) = known else { return task.await? };
+        if let Some(entry) = self.0.lock().get_mut(&name) {
+            entry.lookup = Some(task.abort_handle());
         }
+
+        match timeout(STALE_ADDRESS_DELAY, task).await {
+            Ok(Ok(Ok(addresses))) => Ok(addresses),
+            _ => Ok(known.addresses),
+        }
+    }
+
+    /// Records the result of a lookup, and returns it.
+    async fn record(
+        &self,
+        name: String,
+        lookup: impl Future<Output = io::Result<Vec<SocketAddr>>>,
+    ) -> io::Result<Vec<SocketAddr>> {
+        let result = lookup.await;
+        match &result {
+            Ok(addresses) => self.remember(name, addresses.clone()),
+            Err(error) => self.mark_stale(&name, error),
+        }
+        result
     }
 
     fn remember(&self, name: String, addresses: Vec<SocketAddr>) {
@@ -72,7 +99,8 @@ impl KnownNames {
         if names.get(&name).is_some_and(|known| known.is_stale) {
             tracing::info!(name, "the name resolves again");
         }
-        names.insert(name, KnownName { addresses, resolved_at: Instant::now(), is_stale: false });
+        let resolved_at = Instant::now();
+        names.insert(name, KnownName { addresses, resolved_at, is_stale: false, lookup: None });
 
         if names.len() > MAX_REMEMBERED_NAMES
             && let Some((oldest, _)) = names.iter().min_by_key(|(_, known)| known.resolved_at)
@@ -143,6 +171,17 @@ mod tests {
             assert_eq!(resolve_port(&NAMES, "queue1", delay, found).await, expected, "{step}");
             sleep(LATE).await;
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_known_name_has_one_lookup_at_a_time() {
+        static NAMES: KnownNames = KnownNames::new();
+        resolve_port(&NAMES, "queue1", SOON, Some(1)).await;
+        resolve_port(&NAMES, "queue1", LATE, None).await;
+
+        assert_eq!(resolve_port(&NAMES, "queue1", SOON, Some(2)).await, Some(1));
+        sleep(LATE).await;
+        assert_eq!(resolve_port(&NAMES, "queue1", SOON, Some(2)).await, Some(2));
     }
 
     #[tokio::test(start_paused = true)]
