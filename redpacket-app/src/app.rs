@@ -146,7 +146,9 @@ impl App {
     /// With `only_set`, the load balancer chooses among the nodes of that set.
     pub(crate) fn not_ready_reasons(&self, only_set: Option<SetId>) -> Vec<String> {
         let mut reasons = match only_set {
-            Some(set) => self.replica.not_ready_reasons_for(set.packet_shard()),
+            Some(set) => {
+                self.replica.not_ready_reasons_for(&[set.ledger_shard(), set.packet_shard()])
+            }
             None => self.replica.not_ready_reasons(),
         };
 

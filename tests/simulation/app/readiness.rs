@@ -80,6 +80,10 @@ fn a_set_keeps_its_nodes_if_all_of_their_disks_are_slow() {
         }
         sleep(15 * SECOND).await;
         assert_eq!(ready_for_set(cluster).await, nodes);
+
+        // A load balancer that takes any node has better ones.
+        let reason = cluster.check_ready(first).await.err().unwrap_or_default();
+        assert!(reason.contains("disk"), "{reason}");
     });
 }
 

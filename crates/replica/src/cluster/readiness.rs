@@ -31,9 +31,9 @@ enum Lookups {
 
 /// The nodes among which a load balancer chooses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Alternatives {
+enum Alternatives<'a> {
     AllNodes,
-    VotersOf(ShardId),
+    VotersOf(&'a [ShardId]),
 }
 
 impl RaftNode {
@@ -57,13 +57,13 @@ impl RaftNode {
     }
 
     /// As [`Self::not_ready_reasons`], for a load balancer that chooses among the voters of
-    /// `shard`. That other nodes would serve better is no reason then.
+    /// `shards`. A node that does not vote in them cannot replace this one, however healthy it is.
     #[must_use]
-    pub fn not_ready_reasons_for(&self, shard: ShardId) -> Vec<String> {
-        self.not_ready_reasons_among(Alternatives::VotersOf(shard))
+    pub fn not_ready_reasons_for(&self, shards: &[ShardId]) -> Vec<String> {
+        self.not_ready_reasons_among(Alternatives::VotersOf(shards))
     }
 
-    fn not_ready_reasons_among(&self, alternatives: Alternatives) -> Vec<String> {
+    fn not_ready_reasons_among(&self, alternatives: Alternatives<'_>) -> Vec<String> {
         let statuses = self.status();
         let mut reasons: Vec<String> =
             statuses.iter().filter_map(|status| replica_fault(status, alternatives)).collect();
@@ -185,7 +185,7 @@ fn is_catching_up(status: &ShardStatus, is_early: bool) -> bool {
     }
 }
 
-fn is_out_for_congestion(statuses: &[ShardStatus], alternatives: Alternatives) -> bool {
+fn is_out_for_congestion(statuses: &[ShardStatus], alternatives: Alternatives<'_>) -> bool {
     let Some(directory) = statuses.iter().find(|status| status.shard == ShardId::DIRECTORY) else {
         return false;
     };
@@ -202,24 +202,27 @@ fn is_out_for_congestion(statuses: &[ShardStatus], alternatives: Alternatives) -
         | CongestionVerdict::Worse { substitutes } => substitutes,
     };
 
-    let Alternatives::VotersOf(shard) = alternatives else { return true };
-    statuses.iter().any(|status| {
-        status.shard == shard && status.voters.iter().any(|node| substitutes.contains(node))
+    let Alternatives::VotersOf(shards) = alternatives else { return true };
+    substitutes.iter().any(|node| {
+        let mut replicas = statuses.iter().filter(|status| shards.contains(&status.shard));
+        replicas.all(|status| status.voters.contains(node))
     })
 }
 
 /// What makes the node unfit although it may reach a leader.
-fn replica_fault(status: &ShardStatus, alternatives: Alternatives) -> Option<String> {
-    let are_peers_alternatives = match alternatives {
-        Alternatives::AllNodes => true,
-        Alternatives::VotersOf(shard) => shard == status.shard,
-    };
-
+fn replica_fault(status: &ShardStatus, alternatives: Alternatives<'_>) -> Option<String> {
     // Every call needs this node's replica of the directory.
     let is_directory = status.shard == ShardId::DIRECTORY;
+    let do_peers_count = match alternatives {
+        Alternatives::AllNodes => true,
+        Alternatives::VotersOf(shards) => {
+            shards.contains(&status.shard) || (is_directory && status.health.is_stalled)
+        }
+    };
+
     let reason = if status.role == Role::Stopped {
         "the replica has stopped"
-    } else if status.health.has_healthier_peer && are_peers_alternatives {
+    } else if status.health.has_healthier_peer && do_peers_count {
         "the disk of this node hangs, is slow or is nearly full"
     } else if is_directory && status.is_non_member {
         "this node is not a member of the cluster"
@@ -256,6 +259,25 @@ mod tests {
 
             let is_out = is_out_for_congestion(&statuses, Alternatives::AllNodes);
             assert_eq!(is_out, expected, "{verdict:?}, {roles:?}");
+        }
+    }
+
+    #[test]
+    fn a_healthier_peer_counts_for_some_shards_only_if_their_calls_need_the_replica() {
+        let alternatives = Alternatives::VotersOf(&[ShardId(1), ShardId(2)]);
+        // The shard of the sick replica, whether it is stalled, and whether the node is out.
+        let table = [
+            (1, false, true),
+            (2, false, true),
+            (3, true, false),
+            (0, false, false),
+            (0, true, true),
+        ];
+        for (shard, is_stalled, expected) in table {
+            let mut status = ShardStatus { shard: ShardId(shard), ..ShardStatus::default() };
+            status.health.has_healthier_peer = true;
+            status.health.is_stalled = is_stalled;
+            assert_eq!(replica_fault(&status, alternatives).is_some(), expected, "{status:?}");
         }
     }
 

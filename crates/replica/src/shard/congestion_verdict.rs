@@ -43,6 +43,8 @@ pub(super) struct CongestionComparison<'a> {
     pub node: u64,
     pub disk: DiskHealth,
     pub congested_links: &'a [u64],
+    /// Those of them to which no route works.
+    pub broken_links: &'a [u64],
     /// All other nodes of the cluster.
     pub others: &'a [u64],
     /// Those that have answered.
@@ -59,7 +61,8 @@ impl CongestionComparison<'_> {
         }
 
         let witnesses = sound.iter().filter(|node| self.answer_of(**node).is_some()).count();
-        let substitutes = self.substitutes_among(sound, last);
+        let substitutes: BTreeSet<u64> =
+            sound.into_iter().filter(|node| self.is_substitute(*node, last)).collect();
         if substitutes.is_empty() {
             CongestionVerdict::Irreplaceable
         } else if witnesses >= MIN_WITNESSES || matches!(last, CongestionVerdict::Worse { .. }) {
@@ -69,26 +72,25 @@ impl CongestionComparison<'_> {
         }
     }
 
-    /// If all nodes are silent, the `last` verdict has the latest news of them.
-    fn substitutes_among(
-        &self,
-        mut sound: BTreeSet<u64>,
-        last: &CongestionVerdict,
-    ) -> BTreeSet<u64> {
-        if self.answers.is_empty() {
-            return match last {
-                CongestionVerdict::NoWorse => sound,
-                CongestionVerdict::Irreplaceable => BTreeSet::new(),
-                CongestionVerdict::PresumablyWorse { substitutes }
-                | CongestionVerdict::Worse { substitutes } => substitutes.clone(),
-            };
+    /// Whether the sound `node` can take this node's clients.
+    fn is_substitute(&self, node: u64, last: &CongestionVerdict) -> bool {
+        if let Some(peer) = self.answer_of(node) {
+            // A node with a sicker disk is about to fail its readiness.
+            return peer.is_ready && peer.disk <= self.disk;
         }
 
-        // A node with a sicker disk is about to fail its readiness.
-        sound.retain(|node| {
-            self.answer_of(*node).is_some_and(|peer| peer.is_ready && peer.disk <= self.disk)
-        });
-        sound
+        let is_delayed = self.congested_links.contains(&node) && !self.broken_links.contains(&node);
+        if !is_delayed && !self.answers.is_empty() {
+            return false;
+        }
+
+        // The congestion explains the silence, so the last verdict has the latest news.
+        match last {
+            CongestionVerdict::NoWorse => true,
+            CongestionVerdict::Irreplaceable => false,
+            CongestionVerdict::PresumablyWorse { substitutes }
+            | CongestionVerdict::Worse { substitutes } => substitutes.contains(&node),
+        }
     }
 
     /// A large sound group with `peer` in it: an independent set, which is chosen greedily. It is
@@ -195,6 +197,7 @@ mod tests {
                 node: *node,
                 disk: own.disk,
                 congested_links: &own.congested_links,
+                broken_links: &[],
                 others: &others,
                 answers: &answers,
             };
@@ -253,10 +256,33 @@ mod tests {
             node: 1,
             disk: DiskHealth::Healthy,
             congested_links: &[2, 3],
+            broken_links: &[],
             others: &[2, 3, 4],
             answers: &[(2, fit(&[1])), (3, fit(&[1]))],
         };
         assert_eq!(comparison.verdict(&NoWorse), worse(&[2, 3]));
+    }
+
+    #[test]
+    fn a_silent_node_stays_a_substitute_while_the_congestion_explains_its_silence() {
+        type Nodes = &'static [u64];
+        // The broken links, and the last and the new substitutes. Only nodes 4 and 5 answer.
+        let table: [(&str, Nodes, Nodes, Nodes); 3] = [
+            ("late answers", &[], &[2, 3, 4], &[2, 3, 4]),
+            ("node 3 was not ready", &[], &[2, 4], &[2, 4]),
+            ("node 2 is gone", &[2], &[2, 3, 4], &[3, 4]),
+        ];
+        for (case, broken_links, last, expected) in table {
+            let comparison = CongestionComparison {
+                node: 1,
+                disk: DiskHealth::Healthy,
+                congested_links: &[2, 3],
+                broken_links,
+                others: &[2, 3, 4, 5],
+                answers: &[(4, fit(&[])), (5, unready())],
+            };
+            assert_eq!(comparison.verdict(&worse(last)), worse(expected), "{case}");
+        }
     }
 
     #[test]
@@ -266,6 +292,7 @@ mod tests {
             node: 1,
             disk: DiskHealth::Healthy,
             congested_links: &[2, 3],
+            broken_links: &[],
             others: &[2, 3, 4, 5],
             answers: &[(2, unready()), (3, fit(&[2])), (4, unready()), (5, unready())],
         };
@@ -290,6 +317,7 @@ mod tests {
                 node: 1,
                 disk: DiskHealth::Healthy,
                 congested_links: &[2],
+                broken_links: &[],
                 others: &[2, 3],
                 answers: &answers,
             };

@@ -509,10 +509,16 @@ async fn compare_congestion<M: Machine>(shard: &RaftGroup<M>) -> CongestionVerdi
     others.retain(|other| *other != node);
     let answers = query_members(shard, &status, &others, disk, LeaderHealth::Working).await;
 
+    let mut broken_links = congested_links.clone();
+    broken_links.retain(|peer| {
+        status.member(*peer).is_some_and(|member| shard.0.transport.is_link_broken(&member.address))
+    });
+
     let comparison = CongestionComparison {
         node,
         disk,
         congested_links: &congested_links,
+        broken_links: &broken_links,
         others: &others,
         answers: &answers,
     };
