@@ -2,8 +2,8 @@
 //!
 //! A server opens connections at any time, such as for its first delivery to a peer, or after an
 //! election. These must not depend on DNS. So each connection asks the system's resolver, and takes
-//! the last known addresses if that fails or is slow.
-//! They never expire, because a name server that has lost its zone denies the name as well.
+//! the last known addresses if that fails or is slow. They never expire, because a name server that
+//! has lost its zone denies the name as well.
 
 use std::collections::BTreeMap;
 use std::io;

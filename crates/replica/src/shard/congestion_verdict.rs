@@ -27,12 +27,12 @@ pub enum CongestionVerdict {
     Irreplaceable,
     /// It is worse if the silent nodes are sound. Congestion can delay their answers.
     PresumablyWorse {
-        /// Their node ids. There is at least one.
+        /// The node ids of its substitutes. There is at least one.
         substitutes: BTreeSet<u64>,
     },
     /// Sound nodes have shown that the fault is its own, and no later answer has contradicted that.
     Worse {
-        /// Their node ids. There is at least one.
+        /// The node ids of its substitutes. There is at least one.
         substitutes: BTreeSet<u64>,
     },
 }
